@@ -14,12 +14,15 @@ const FENCE: &[u8] = b"fence";
 const TRIM: &[u8] = b"trim";
 pub(crate) const CLOSE: &[u8] = b"close";
 
+/// A fence or trim, stored in the stream as a command record.
+///
+/// A command record has exactly one header, whose name is empty and whose value is the operation. It gets a sequence
+/// number and is read like any other record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Command {
-    /// Appends that carry a token must carry this one from now on. An empty token lifts the fence.
+    /// Sets the fencing token, so that later appends with a different token fail. An empty token removes the fence.
     Fence(FencingToken),
-    /// Records before this sequence number may be deleted. Limited to the place of the command itself when it is
-    /// applied.
+    /// Marks the records before this sequence number for deletion. Records after the command are never affected.
     Trim(SeqNum),
 }
 
@@ -29,9 +32,11 @@ pub enum Command {
 pub struct InvalidCommand(String);
 
 impl Command {
-    /// The command in a record with these headers, in order; `None` is a data record.
+    /// Parses a record's headers and body as a command. Returns `None` for a data record.
     ///
-    /// An empty header name anywhere but in a lone header is an error, and so is an unknown operation.
+    /// # Errors
+    /// Fails if a header with an empty name is not the only header, or if [`parse`](Self::parse) fails, as it does for
+    /// `close`.
     pub fn of<'a>(
         headers: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
         body: &[u8],
@@ -51,10 +56,9 @@ impl Command {
         }
     }
 
-    /// The command that `operation`, the value of the lone header, makes of `body`.
+    /// Parses a command from its header value, which must be `fence` or `trim`, and its body.
     ///
-    /// - `fence`: the body is the token, UTF-8, at most 36 bytes.
-    /// - `trim`: the body is the sequence number, 8 bytes, big-endian.
+    /// The body of a fence is a UTF-8 token of up to 36 bytes. That of a trim is a big-endian 64-bit sequence number.
     pub fn parse(operation: &[u8], body: &[u8]) -> Result<Self, InvalidCommand> {
         match operation {
             FENCE => Self::parse_fence(body),
@@ -86,7 +90,7 @@ impl Command {
         Ok(Self::Fence(token))
     }
 
-    /// The record that says this, without a timestamp.
+    /// Encodes the command as a record without a timestamp.
     pub fn to_record(&self) -> proto::AppendRecord {
         let (operation, body) = match self {
             Self::Fence(token) => (FENCE, Bytes::copy_from_slice(token.as_bytes())),

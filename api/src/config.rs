@@ -8,15 +8,20 @@ use serde::{Deserialize, Serialize};
 use crate::limits::RETENTION_AGE_DEFAULT_SECS;
 use crate::name::ClassName;
 
+/// Where an append is stored before it is acknowledged. This affects latency, but not the guarantees.
+///
+/// If the server has only one kind of storage, all streams use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StorageClass {
+    /// In the main store, which is a bucket or a directory.
     Standard,
+    /// In two of three faster replica stores.
     Express,
 }
 
 impl StorageClass {
-    /// As clients write it.
+    /// Returns the name used in the HTTP API, such as `express`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Standard => "standard",
@@ -25,31 +30,40 @@ impl StorageClass {
     }
 }
 
+/// How long a stream keeps its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RetentionPolicy {
-    /// Seconds since the append; never 0.
+    /// Records expire this many seconds after they are appended. Must be greater than 0.
     Age(u64),
+    /// Records never expire.
     Infinite,
 }
 
+/// The source of record timestamps. A timestamp lower than the previous record's is raised to match it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TimestampingMode {
+    /// Use the client's timestamp if there is one, and otherwise the arrival time.
     ClientPrefer,
+    /// Use the client's timestamp, and refuse records without one.
     ClientRequire,
+    /// Always use the arrival time.
     Arrival,
 }
 
+/// An algorithm for encrypting records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Cipher {
+    /// AEGIS-256.
     #[serde(rename = "aegis-256")]
     Aegis256,
+    /// AES-256-GCM, which limits a stream to 2³² records.
     #[serde(rename = "aes-256-gcm")]
     Aes256Gcm,
 }
 
 impl Cipher {
-    /// As clients write it.
+    /// Returns the name used in the HTTP API, such as `aegis-256`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Aegis256 => "aegis-256",
@@ -58,14 +72,20 @@ impl Cipher {
     }
 }
 
-/// A stream's configuration as requested, or a basin's default. `None` means that nothing was chosen.
+/// A stream's configuration, or a basin's defaults for new streams.
+///
+/// When a stream is created, a field that is `None` takes the basin's default, or else the default given here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct StreamConfig {
+    /// The storage class. Default: Express.
     pub storage_class: Option<StorageClass>,
+    /// How long records are kept. **Default: seven days.**
     pub retention: Option<RetentionPolicy>,
+    /// The source of timestamps. Default: [`TimestampingMode::ClientPrefer`].
     pub timestamping_mode: Option<TimestampingMode>,
+    /// Whether a client's timestamp may be later than the arrival time. By default it is lowered to that time.
     pub timestamping_uncapped: Option<bool>,
-    /// Seconds; 0 turns delete-on-empty off even where the basin's default has it on.
+    /// Deletes the stream once it has been empty for this many seconds. 0, the default, disables this.
     pub delete_on_empty_min_age_secs: Option<u64>,
 }
 
@@ -93,7 +113,7 @@ impl Default for ResolvedStreamConfig {
 }
 
 impl StreamConfig {
-    /// This configuration over the basin's default over the system's.
+    /// Fills in unset fields from the basin's defaults, then from the built-in defaults.
     pub fn resolve(&self, basin_default: &StreamConfig) -> ResolvedStreamConfig {
         let system = ResolvedStreamConfig::default();
         ResolvedStreamConfig {
@@ -120,7 +140,7 @@ impl StreamConfig {
         }
     }
 
-    /// The error text for a value that no configuration may have.
+    /// Checks that the retention age is not 0.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         match self.retention {
             Some(RetentionPolicy::Age(0)) => {
@@ -143,25 +163,33 @@ impl From<ResolvedStreamConfig> for StreamConfig {
     }
 }
 
+/// A basin's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct BasinConfig {
+    /// The defaults for new streams. Changing them does not affect existing streams.
     pub default_stream_config: StreamConfig,
-    /// Cipher of streams created from now on.
+    /// The cipher for new streams. With `None`, they are not encrypted.
     pub stream_cipher: Option<Cipher>,
+    /// Whether appending to a missing stream creates it.
     pub create_stream_on_append: bool,
+    /// Whether reading a missing stream creates it.
     pub create_stream_on_read: bool,
 }
 
-/// One field of a change: absent keeps, null clears, a value sets.
+/// A change to one optional field of a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Patch<T> {
+    /// Leave the field unchanged.
     #[default]
     Keep,
+    /// Unset the field, so that its default applies.
     Clear,
+    /// Set the field to this value.
     Set(T),
 }
 
 impl<T> Patch<T> {
+    /// Returns the field's value after the change.
     pub fn apply(self, current: Option<T>) -> Option<T> {
         match self {
             Patch::Keep => current,
@@ -171,18 +199,23 @@ impl<T> Patch<T> {
     }
 }
 
-/// A change of a stream's configuration, or of a basin's default. Nested objects of the wire form are flat here:
-/// clearing an object clears each of its fields.
+/// A partial update of a [`StreamConfig`]. The default changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct StreamReconfiguration {
+    /// Changes [`StreamConfig::storage_class`].
     pub storage_class: Patch<StorageClass>,
+    /// Changes [`StreamConfig::retention`].
     pub retention: Patch<RetentionPolicy>,
+    /// Changes [`StreamConfig::timestamping_mode`].
     pub timestamping_mode: Patch<TimestampingMode>,
+    /// Changes [`StreamConfig::timestamping_uncapped`].
     pub timestamping_uncapped: Patch<bool>,
+    /// Changes [`StreamConfig::delete_on_empty_min_age_secs`].
     pub delete_on_empty_min_age_secs: Patch<u64>,
 }
 
 impl StreamReconfiguration {
+    /// Returns the configuration after the update.
     pub fn apply(self, current: &StreamConfig) -> StreamConfig {
         StreamConfig {
             storage_class: self.storage_class.apply(current.storage_class),
@@ -196,15 +229,21 @@ impl StreamReconfiguration {
     }
 }
 
+/// A partial update of a [`BasinConfig`]. The default changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct BasinReconfiguration {
+    /// Changes some of the defaults for new streams, or clears all of them.
     pub default_stream_config: Patch<StreamReconfiguration>,
+    /// Changes [`BasinConfig::stream_cipher`].
     pub stream_cipher: Patch<Cipher>,
+    /// If set, replaces [`BasinConfig::create_stream_on_append`].
     pub create_stream_on_append: Option<bool>,
+    /// If set, replaces [`BasinConfig::create_stream_on_read`].
     pub create_stream_on_read: Option<bool>,
 }
 
 impl BasinReconfiguration {
+    /// Returns the configuration after the update.
     pub fn apply(self, current: &BasinConfig) -> BasinConfig {
         BasinConfig {
             default_stream_config: match self.default_stream_config {

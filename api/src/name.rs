@@ -28,12 +28,14 @@ macro_rules! name_type {
         pub struct $name(Arc<str>);
 
         impl $name {
+            /// Validates the text and copies it.
             pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidName> {
                 let text = text.as_ref();
                 $check(text).map_err(InvalidName)?;
                 Ok(Self(Arc::from(text)))
             }
 
+            /// Returns the text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -80,7 +82,7 @@ name_type! {
     AccessTokenId, check_access_token_id
 }
 name_type! {
-    /// At most 36 bytes of UTF-8; empty means that there is no fence.
+    /// A token that identifies a stream's current writer, of up to 36 bytes. The empty token means no fence.
     FencingToken, check_fencing_token
 }
 name_type! {

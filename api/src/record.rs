@@ -25,10 +25,13 @@ impl AppendRecord {
 }
 
 impl SequencedRecord {
+    /// Returns the size that counts toward limits and usage: 8 bytes, plus 2 per header, plus the lengths of the header
+    /// names, header values and body.
     pub fn metered_bytes(&self) -> usize {
         metered(&self.headers, &self.body)
     }
 
+    /// Returns the record's sequence number and timestamp.
     pub fn position(&self) -> StreamPosition {
         StreamPosition::new(self.seq_num, self.timestamp)
     }

@@ -19,9 +19,8 @@ use crate::retry::Safety;
 use crate::rpc;
 use crate::stream::Stream;
 
-/// A handle on a basin; cheap to clone.
-///
-/// No method is undone by dropping its future: the request may have been sent, and may be applied.
+/// A handle to a basin, which is a namespace for streams. Created by [`Client::basin`](crate::Client::basin), and cheap
+/// to clone.
 #[derive(Clone)]
 pub struct Basin {
     pub(crate) shared: Arc<Shared>,
@@ -33,34 +32,34 @@ impl Basin {
         Self { shared, name }
     }
 
-    /// Its name.
+    /// Returns the basin's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// A handle on the stream of this name, which need not exist. Asks nobody.
+    /// Returns a handle to a stream. This makes no request, and the stream need not exist.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if no stream can have the name: 1 to 512 bytes, neither `.` nor `..`.
+    /// [`Error::Invalid`] if the name is empty, longer than 512 bytes, `.` or `..`.
     pub fn stream(&self, name: impl AsRef<str>) -> Result<Stream, Error> {
         let name = StreamName::new(name).map_err(|error| Error::invalid(error.to_string()))?;
         Ok(Stream::new(self.shared.clone(), self.name.clone(), name))
     }
 
-    /// Creates the basin; it exists when this returns `Ok`.
+    /// Creates the basin.
     ///
-    /// Carries a request token of its own, so that it is safe to repeat and is. Cancel safety: a dropped call may
-    /// have created it; [`create_with_token`](Self::create_with_token) can be made again.
+    /// The request carries a random idempotency token, so it is retried automatically. To retry after a cancellation or
+    /// a restart of your program, use [`create_with_token`](Self::create_with_token).
     ///
     /// # Errors
-    /// `resource_already_exists` if a basin of this name exists, `basin_deletion_pending` while one is being deleted.
+    /// `resource_already_exists` if the basin exists, or `basin_deletion_pending` while it is being deleted.
     pub async fn create(&self, config: BasinConfig) -> Result<BasinInfo, Error> {
         let token = request_token(&self.shared);
         self.create_as(config, token).await
     }
 
-    /// The same under a token of the caller's, at most 36 bytes: with the same token and configuration it can be
-    /// repeated at any time, by anybody, and answers as it did the first time. Cancel safe in that sense.
+    /// Like [`create`](Self::create), with your own idempotency token of up to 36 bytes. Repeating the call with the
+    /// same token and configuration succeeds, even from another client.
     pub async fn create_with_token(&self, config: BasinConfig, token: &str) -> Result<BasinInfo, Error> {
         let token = RequestToken::new(token).map_err(|error| Error::invalid(error.to_string()))?;
         self.create_as(config, token.to_string()).await
@@ -82,17 +81,15 @@ impl Basin {
         present(reply.basin, "basin")?.try_into()
     }
 
-    /// Like [`create`](Self::create), but leaves an existing basin unchanged and returns `false`. Cancel safe.
+    /// Creates the basin and returns `true`, or leaves an existing basin unchanged and returns `false`.
     pub async fn create_if_missing(&self, config: BasinConfig) -> Result<bool, Error> {
         was_missing(self.create(config).await)
     }
 
-    /// Creates the basin, or replaces its configuration. To keep an existing one, use
+    /// Creates the basin, or replaces its configuration. To keep an existing configuration, use
     /// [`create_if_missing`](Self::create_if_missing).
     ///
-    /// Unset fields return to their defaults, including the cipher for new streams.
-    ///
-    /// Cancel safety: a dropped call may have been applied; it can be made again.
+    /// Unset fields return to their defaults, including the cipher for new streams. The call is idempotent.
     pub async fn ensure(&self, config: BasinConfig) -> Result<(Outcome, BasinInfo), Error> {
         let message = EnsureBasinRequest {
             basin: self.name.to_string(),
@@ -111,7 +108,7 @@ impl Basin {
         ))
     }
 
-    /// Its configuration. Cancel safe.
+    /// Returns the basin's configuration.
     pub async fn config(&self) -> Result<BasinConfig, Error> {
         self.get_config().await?.try_into().map_err(message_error)
     }
@@ -129,9 +126,8 @@ impl Basin {
         present(reply.config, "config")
     }
 
-    /// Changes part of the configuration and gives back the whole as it is then. Streams that exist keep theirs.
-    ///
-    /// Cancel safety: a dropped call may have been applied; it can be made again.
+    /// Changes the given fields and returns the resulting configuration. Existing streams are not affected. The call is
+    /// idempotent.
     pub async fn reconfigure(&self, change: BasinReconfiguration) -> Result<BasinConfig, Error> {
         let config = self.change_config(change.into()).await?;
         config.try_into().map_err(message_error)
@@ -154,11 +150,10 @@ impl Basin {
         present(reply.config, "config")
     }
 
-    /// Deletes the basin with all its streams: nothing of it can be reached when this returns `Ok`; the name is free
-    /// some time later.
+    /// Deletes the basin and all its streams. They become inaccessible immediately, but the name can be reused only
+    /// after a background cleanup.
     ///
-    /// Not repeated when it may have happened, for the name may be somebody else's by then. Cancel safety: a dropped
-    /// call may have deleted it.
+    /// The request is not retried if its outcome is unknown, because a retry could delete a new basin of the same name.
     pub async fn delete(&self) -> Result<(), Error> {
         let message = DeleteBasinRequest {
             basin: self.name.to_string(),
@@ -177,10 +172,10 @@ impl Basin {
         existed(self.delete().await)
     }
 
-    /// Its streams, in byte order of their names, asked for page by page as they are taken.
+    /// Lists the basin's streams in byte order of their names, fetching pages as needed.
     ///
-    /// Each page is as of its own time: what is created or deleted meanwhile may be among them or not. Ends after the
-    /// first error. Cancel safe: a `next` that is dropped loses nothing.
+    /// The list is not a snapshot: streams created or deleted meanwhile may or may not appear. It ends after the first
+    /// error. Calling `next` is cancel safe.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -207,7 +202,7 @@ impl Basin {
         })
     }
 
-    /// One page of [`streams`](Self::streams).
+    /// Returns one page of [`streams`](Self::streams).
     pub async fn streams_page(&self, options: ListOptions) -> Result<Page<StreamInfo>, Error> {
         let message = ListStreamsRequest {
             basin: self.name.to_string(),

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::retry::RetryPolicy;
 use crate::transport::{Connector, Io, TransportConfig, Windows};
 
-/// The servers to trust, and the identity to show them. Used for `https://` endpoints only.
+/// TLS settings for `https://` endpoints.
 #[derive(Debug, Clone)]
 pub struct Tls {
     config: ClientTlsConfig,
@@ -37,7 +37,7 @@ impl Tls {
         }
     }
 
-    /// Trusts the given certificate authorities, in PEM as any editor saves it, and no others.
+    /// Trusts only the given PEM-encoded certificate authorities.
     pub fn ca_pem(pem: impl AsRef<[u8]>) -> Self {
         let pem = text::decode_pem(pem.as_ref());
         Self {
@@ -46,13 +46,13 @@ impl Tls {
         }
     }
 
-    /// Shows this certificate to the server; both in PEM.
+    /// Sets a PEM-encoded client certificate and private key, for mutual TLS.
     pub fn with_identity_pem(self, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
         let [certificate, key] = [certificate.as_ref(), key.as_ref()].map(text::decode_pem);
         self.with(|config| config.identity(Identity::from_pem(certificate, key)))
     }
 
-    /// The name that the server's certificate must have, instead of the endpoint's host.
+    /// Verifies the server's certificate against this name instead of the endpoint's host.
     pub fn with_server_name(self, name: impl Into<String>) -> Self {
         self.with(|config| config.domain_name(name))
     }
@@ -65,7 +65,7 @@ impl Tls {
     }
 }
 
-/// Collects what a [`Client`] needs; made by [`Client::builder`].
+/// Configures a [`Client`]. Created by [`Client::builder`] or [`ClientBuilder::from_env`].
 #[must_use]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
@@ -99,31 +99,32 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Nodes of one cluster, as `http://host:port` or `https://host:port`; at least one. Any node answers any call;
-    /// several let the client go on when one is away.
+    /// Adds nodes of one cluster, as `http://host:port` or `https://host:port`. At least one is required. With several,
+    /// the client fails over between them.
     pub fn endpoints<T: Into<String>>(mut self, endpoints: impl IntoIterator<Item = T>) -> Self {
         self.endpoints.extend(endpoints.into_iter().map(Into::into));
         self
     }
 
-    /// Default: [`Tls::system`].
+    /// Sets the TLS configuration. Default: [`Tls::system`].
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
     }
 
-    /// Sent with each call as a bearer token. What a file leaves around it, such as a line break, is not part of it.
+    /// Sets the access token to send with each request. Surrounding whitespace and a byte order mark are ignored.
     pub fn access_token(mut self, token: impl Into<String>) -> Self {
         self.credentials = Credentials::fixed(Some(&token.into()));
         self
     }
 
-    /// Gets the access token from `provide` instead: before the first call, and again whenever a node rejects it.
+    /// Gets the access token from `provide`, before the first request and whenever a node rejects the current token.
     ///
-    /// To rotate a token, make the new one available, then revoke the old one or let it expire. Calls are retried with
-    /// the new token, and sessions and producers resume without losing or repeating a record. A provider that fails,
-    /// exceeds the request timeout or returns an invalid token is asked again as far as the [`RetryPolicy`] allows. It
-    /// must not use this client.
+    /// To rotate a token, make the new one available, then revoke the old one or let it expire. Requests are retried
+    /// with the new token, and sessions and producers resume without losing or repeating a record.
+    ///
+    /// A provider that fails, exceeds the request timeout or returns an invalid token is retried according to the
+    /// [`RetryPolicy`]. It must not use this client.
     ///
     /// ```
     /// let builder = millrace_client::Client::builder()
@@ -134,46 +135,47 @@ impl ClientBuilder {
         F: Future<Output = Result<String, E>> + Send + 'static,
         E: Display,
     {
-        let provider = move || provide().map_err(|error| error.to_string()).boxed();
+        // The alternate format includes the causes of errors such as anyhow's.
+        let provider = move || provide().map_err(|error| format!("{error:#}")).boxed();
         self.credentials = Ok(Credentials::Provided(Box::new(provider), Default::default()));
         self
     }
 
     /// Compresses appended and read records on the network. Default: none.
     ///
-    /// Releases up to 1a52e65 refuse such calls with `not_implemented`.
+    /// A server that is too old to support compression refuses these requests with `not_implemented`.
     pub fn compression(mut self, compression: Compression) -> Self {
         self.compression = compression;
         self
     }
 
-    /// Bound of making a connection. Default: 3 s.
+    /// Sets the timeout for establishing a connection. Default: 3 seconds.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// Bound of one try of a call, connecting included, and of the wait for the next ack of an append session. A read
-    /// that waits has its own wait on top. Default: 10 s.
+    /// Sets the timeout for each attempt of a request, including connecting, and for each acknowledgement in an append
+    /// session. A read's [`wait`](crate::ReadOptions::wait) is added to it. Default: 10 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// How failures are met.
+    /// Sets the retry policy.
     pub fn retry(mut self, policy: RetryPolicy) -> Self {
         self.retry = policy;
         self
     }
 
-    /// Flow-control windows.
+    /// Sets the HTTP/2 flow-control windows.
     pub fn windows(mut self, windows: Windows) -> Self {
         self.windows = windows;
         self
     }
 
-    /// Makes connections by `connect` instead of TCP; TLS goes on top of what it gives. For simulations, and for
-    /// proxies that need words first.
+    /// Opens connections with `connect` instead of TCP, for example to tunnel through a proxy or to simulate a network.
+    /// The client still adds TLS for `https://` endpoints.
     pub fn connector<F, T>(mut self, connect: impl Fn(Uri) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<T>> + Send + 'static,
@@ -186,17 +188,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Decides all that is random in the client: pauses, request tokens, the first endpoint. Two runs with one seed do
-    /// the same; two clients with one seed would also retry in step. Default: random.
+    /// Seeds the retry jitter, the idempotency tokens and the choice of the first endpoint, for reproducible tests.
+    /// Clients that share a cluster need different seeds, or they generate the same tokens. Default: random.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// Checks the parameters. Connects to nothing: that happens with the first call.
+    /// Validates the settings and creates the client, which connects on its first request.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no endpoint, or if one, the certificates or the token do not parse.
+    /// [`Error::Invalid`] if there is no endpoint, or if an endpoint, a certificate or the access token is malformed.
     pub fn build(self) -> Result<Client, Error> {
         let seed = self.seed.unwrap_or_else(edge::seed);
         let uris = self.endpoints.iter().map(|text| parse_endpoint(text));

@@ -10,16 +10,14 @@ use crate::info::present;
 use crate::stream::Stream;
 
 impl Stream {
-    /// The name of its storage class, as it was asked for. [`config`](Self::config) has the class that serves it. Cancel
-    /// safe.
+    /// Returns the name of the requested storage class, even if it is not a [`StorageClass`](crate::StorageClass). In
+    /// that case, [`config`](Self::config) returns the class used instead.
     pub async fn storage_class(&self) -> Result<String, Error> {
         present(self.get_config().await?.class_name(), "storage_class")
     }
 
-    /// Asks for a storage class by any name of 1 to 64 characters. One that the server does not have is served as the
-    /// default.
-    ///
-    /// Cancel safety: a dropped call may have been applied; it can be made again.
+    /// Sets the storage class to any name of 1 to 64 characters. The server stores an unknown name, but uses the
+    /// default class for the stream.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -34,7 +32,7 @@ impl Stream {
     /// ```
     ///
     /// # Errors
-    /// `invalid` from a cluster whose upgrade to a release that keeps such names is not finalised.
+    /// `invalid` for an unknown name below [cluster version](crate#older-servers) 2.
     pub async fn set_storage_class(&self, name: &str) -> Result<(), Error> {
         let config = self.change_config(change_to(name)?).await?;
         must_be(name, &config)
@@ -42,15 +40,13 @@ impl Stream {
 }
 
 impl Basin {
-    /// The name of the storage class that streams get by default, as it was asked for; `None` if nobody chose one. Cancel
-    /// safe.
+    /// Returns the name of the default storage class for new streams, if the basin sets one.
     pub async fn default_storage_class(&self) -> Result<Option<String>, Error> {
         let default = self.get_config().await?.default_stream_config;
         Ok(default.and_then(|config| config.class_name()))
     }
 
-    /// Has streams that are created from now on get this storage class unless they ask for another: see
-    /// [`Stream::set_storage_class`].
+    /// Sets the default storage class for new streams. Accepts the same names as [`Stream::set_storage_class`].
     pub async fn set_default_storage_class(&self, name: &str) -> Result<(), Error> {
         let change = millrace_api::grpc::BasinReconfiguration {
             default_stream_config: Some(change_to(name)?),

@@ -16,14 +16,14 @@ use crate::list::{ListOptions, Page, pages};
 use crate::retry::Safety;
 use crate::rpc;
 
-/// A connection to a cluster; cheap to clone, and all clones share their connections.
+/// A client for a Millrace node or cluster. Clones are cheap and share their connections.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
 }
 
 impl Client {
-    /// Begins a client.
+    /// Returns a builder with the default settings.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -32,19 +32,20 @@ impl Client {
         Self { shared }
     }
 
-    /// A handle on the basin of this name, which need not exist. Asks nobody.
+    /// Returns a handle to a basin. This makes no request, and the basin need not exist.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if no basin can have the name: 8 to 48 bytes of `a-z`, `0-9` and `-`.
+    /// [`Error::Invalid`] unless the name has 8 to 48 characters from `a-z`, `0-9` and `-`, and starts and ends with a
+    /// letter or digit.
     pub fn basin(&self, name: impl AsRef<str>) -> Result<Basin, Error> {
         let name = BasinName::new(name).map_err(|error| Error::invalid(error.to_string()))?;
         Ok(Basin::new(self.shared.clone(), name))
     }
 
-    /// The basins, in byte order of their names, asked for page by page as they are taken.
+    /// Lists basins in byte order of their names, fetching pages as needed.
     ///
-    /// Each page is as of its own time: what is created or deleted meanwhile may be among them or not. Ends after the
-    /// first error. Cancel safe: a `next` that is dropped loses nothing.
+    /// The list is not a snapshot: basins created or deleted meanwhile may or may not appear. It ends after the first
+    /// error. Calling `next` is cancel safe.
     pub fn basins(
         &self,
         options: ListOptions,
@@ -56,7 +57,7 @@ impl Client {
         })
     }
 
-    /// One page of [`basins`](Self::basins).
+    /// Returns one page of [`basins`](Self::basins).
     pub async fn basins_page(&self, options: ListOptions) -> Result<Page<BasinInfo>, Error> {
         let message = ListBasinsRequest {
             prefix: options.prefix,

@@ -9,14 +9,13 @@ use crate::retry::Safety;
 use crate::stream::Stream;
 
 impl Stream {
-    /// Ends the stream for good: it accepts only trims from then on, and read sessions end at its tail. To append
-    /// final records in the same step, use [`Batch::close_stream`].
+    /// Closes the stream permanently. It then accepts only trims, and read sessions end at its tail. To append final
+    /// records in the same step, use [`Batch::close_stream`].
     ///
-    /// Succeeds if the stream is closed already, so a failed or dropped call can be made again. Needs the `append` and
-    /// `fence` permissions.
+    /// Closing a closed stream succeeds, so the call is safe to repeat. It needs the `append` and `fence` permissions.
     ///
     /// # Errors
-    /// `invalid` below cluster version 4.
+    /// `invalid` below [cluster version](crate#older-servers) 4.
     pub async fn close(&self) -> Result<(), Error> {
         self.close_with(None).await
     }

@@ -151,6 +151,7 @@ mod tests {
             retry_after: None,
             blames_node: false,
             is_stream_closed: false,
+            source: tonic::Status::unknown("").into(),
         }));
         let (early, late) = tokio::join!(token(), token());
         for refused in [early, late] {

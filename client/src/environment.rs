@@ -7,14 +7,14 @@ use millrace_api::text;
 use crate::{Client, ClientBuilder, Error};
 
 impl Client {
-    /// A client with the settings of [`ClientBuilder::from_env`].
+    /// Creates a client from the environment variables listed at [`ClientBuilder::from_env`].
     pub fn from_env() -> Result<Self, Error> {
         ClientBuilder::from_env()?.build()
     }
 }
 
 impl ClientBuilder {
-    /// Starts with the settings in these variables. Empty ones count as unset.
+    /// Returns a builder configured from these environment variables. Empty ones count as unset.
     ///
     /// | Variable | Meaning |
     /// |---|---|

@@ -1,6 +1,9 @@
 //! Errors, by what the caller can do about them.
 
-use std::error::Error as _;
+use std::error::Error as StdError;
+use std::fmt;
+use std::iter::successors;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,65 +13,70 @@ use millrace_api::grpc::{ErrorDetail, decode_status_details};
 use millrace_api::position::{SeqNum, StreamPosition};
 use tonic::{Code, Status};
 
-/// A call or session that failed.
+/// The error of a call or session.
 ///
-/// Two questions decide what to do next. [`retryable`](Self::retryable): can the same request succeed later?
-/// [`may_have_happened`](Self::may_have_happened): can it have been applied although it failed? A request that is
-/// retryable and did not happen may be made again without a second thought; the client did so already, as far as its
-/// [`RetryPolicy`](crate::RetryPolicy) went.
+/// It is safe to repeat a request if [`retryable`](Self::retryable) is true and
+/// [`may_have_happened`](Self::may_have_happened) is false. The client has already done so, within the limits of its
+/// [`RetryPolicy`](crate::RetryPolicy).
+///
+/// # Causes
+///
+/// [`source`](std::error::Error::source) returns the [`tonic::Status`] of a [`Server`](Self::Server) error, and the
+/// `Arc<Error>` inside [`NotApplied`](Self::NotApplied) and [`Unknown`](Self::Unknown). Variants that hold a string
+/// have no source. For network and TLS failures, that string contains the whole chain of causes.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The request makes no sense, and was not sent.
+    /// An argument or setting is invalid. No request was sent.
     #[error("invalid request: {0}")]
     Invalid(Arc<str>),
-    /// No connection could be made; the request was not sent.
+    /// The connection could not be established, or closed before the server accepted the request. Nothing was applied.
     #[error("failed to connect: {0}")]
     Unreachable(Arc<str>),
-    /// The connection broke between the request and its answer.
+    /// The connection broke before the response arrived. The request may have been applied.
     #[error("connection lost: {0}")]
     Broken(Arc<str>),
-    /// No answer came in time.
+    /// No response arrived in time. The request may have been applied.
     #[error("timed out after {0:?}")]
     Timeout(Duration),
-    /// The server answered with an error.
-    #[error("{0}")]
+    /// The server, or a proxy in front of it, returned an error.
+    #[error(transparent)]
     Server(Box<ServerError>),
-    /// The append's fencing token is not the one in force. Nothing was appended.
+    /// The batch's fencing token differs from the stream's. Nothing was appended.
     #[error("fencing token mismatch: the stream's current token is {in_force:?}")]
     FencingTokenMismatch {
-        /// The token in force; empty if there is none.
+        /// The stream's current token, which is empty if the stream is not fenced.
         in_force: Arc<str>,
     },
     /// The append's `match_seq_num` is not the next sequence number. Nothing was appended.
     #[error("sequence number mismatch: the next sequence number is {next}")]
     SeqNumMismatch {
-        /// What the first record would have got.
+        /// The stream's next sequence number.
         next: SeqNum,
     },
-    /// The read starts at or beyond the tail, and was not to wait there.
+    /// The read starts beyond the tail, or at the tail without waiting.
     #[error("the read starts at or beyond the tail (sequence number {})", tail.seq_num)]
     PastTail {
-        /// Where the stream ends.
+        /// The stream's tail.
         tail: StreamPosition,
     },
-    /// The server no longer knows the writer of an append session. Seen as the cause of [`Error::Unknown`].
+    /// The server no longer recognizes an append session's writer, so it cannot detect duplicates. This appears as the
+    /// cause of [`Error::Unknown`].
     #[error("the server no longer knows the session's writer")]
     WriterUnknown {
-        /// As the server says of the inputs that were not acknowledged.
+        /// Whether unacknowledged batches may have been appended.
         may_have_happened: bool,
     },
-    /// The server's answer breaks the protocol; nothing of it was used.
+    /// The response violated the protocol and was discarded. The request may have been applied.
     #[error("invalid server response: {0}")]
     Corrupt(Arc<str>),
-    /// Nothing of this input was appended: its session ended before, for the reason given.
+    /// The batch or record was not appended, because its session had failed with the enclosed error.
     #[error("not appended because the session had ended: {0}")]
     NotApplied(#[source] Arc<Error>),
-    /// Whether the request was applied is not known and cannot be found out by asking again. The reason is why the
-    /// last try failed.
+    /// The request may have been applied, and retrying cannot determine whether it was. Holds the last attempt's error.
     #[error("outcome unknown: {0}")]
     Unknown(#[source] Arc<Error>),
-    /// The session was closed, or the runtime that it lived on is gone.
+    /// The session has ended, or its Tokio runtime has shut down.
     #[error("the session is closed")]
     Closed,
     /// The [token provider](crate::ClientBuilder::token_provider) failed; the request was not sent.
@@ -76,31 +84,68 @@ pub enum Error {
     TokenProvider(Arc<str>),
 }
 
-/// An error that the server answered with.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message} ({code})")]
+/// An error response from the server or a proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServerError {
-    /// A code of the S2 v1 API, such as `stream_not_found`. If something between here and the server answered, the
-    /// name of the gRPC status instead.
+    /// The error code, such as `stream_not_found`. For a response that did not come from Millrace, this is the name of
+    /// the gRPC status, such as `Unavailable`.
     pub code: String,
-    /// For people.
+    /// A human-readable description, whose wording may change between releases.
     pub message: String,
     /// See [`Error::retryable`].
     pub retryable: bool,
     /// See [`Error::may_have_happened`].
     pub may_have_happened: bool,
-    /// How long to wait before the next try, when the server knows.
+    /// See [`Error::retry_after`].
     pub retry_after: Option<Duration>,
     /// Another node may well do better now.
     pub(crate) blames_node: bool,
     pub(crate) is_stream_closed: bool,
+    pub(crate) source: Source,
+}
+
+impl fmt::Display for ServerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.message, self.code)
+    }
+}
+
+impl StdError for ServerError {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        let status: &Status = &self.source.0;
+        Some(status)
+    }
+}
+
+/// Wraps a status so that [`ServerError`] stays `Eq` and `UnwindSafe`. It is never modified, and comparisons ignore it.
+#[derive(Clone)]
+pub(crate) struct Source(Arc<AssertUnwindSafe<Status>>);
+
+impl From<Status> for Source {
+    fn from(status: Status) -> Self {
+        Self(Arc::new(AssertUnwindSafe(status)))
+    }
+}
+
+impl PartialEq for Source {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Source {}
+
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0.code())
+    }
 }
 
 impl Error {
-    /// Whether the same request may succeed later, without change.
+    /// Returns whether the same request may succeed later.
     ///
-    /// Says nothing of what it did the first time: see [`may_have_happened`](Self::may_have_happened).
+    /// Check [`may_have_happened`](Self::may_have_happened) before you repeat a request that is not idempotent.
     pub fn retryable(&self) -> bool {
         match self {
             Self::Unreachable(_)
@@ -119,7 +164,7 @@ impl Error {
         }
     }
 
-    /// Whether the request may have been applied although it failed. False is a promise.
+    /// Returns whether the request may have been applied despite the error. `false` guarantees that it was not.
     pub fn may_have_happened(&self) -> bool {
         match self {
             Self::Broken(_) | Self::Timeout(_) | Self::Corrupt(_) | Self::Unknown(_) => true,
@@ -136,7 +181,7 @@ impl Error {
         }
     }
 
-    /// The server's code, such as `stream_not_found`, if it answered with one; also that of a session's cause.
+    /// Returns the [server's error code](ServerError::code) for this error or its cause, such as `stream_not_found`.
     pub fn code(&self) -> Option<&str> {
         match self {
             Self::Server(error) => Some(&error.code),
@@ -145,7 +190,8 @@ impl Error {
         }
     }
 
-    /// Whether an append failed because its stream is [closed](crate::Stream::close). The code is then `invalid`.
+    /// Returns whether an append failed because the stream is [closed](crate::Stream::close). The code is then
+    /// `invalid`.
     pub fn is_stream_closed(&self) -> bool {
         match self {
             Self::Server(error) => error.is_stream_closed,
@@ -154,7 +200,7 @@ impl Error {
         }
     }
 
-    /// How long the server asks to wait before the next try.
+    /// Returns the delay that the server requested before the next attempt.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Server(error) => error.retry_after,
@@ -204,12 +250,12 @@ impl Error {
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
         if let Some(detail) = decode_status_details(status.details()) {
-            return from_detail(detail, &status);
+            return from_detail(detail, status);
         }
-        if status.source().is_some() {
-            return from_transport(&status);
+        if let Some(cause) = status.source() {
+            return from_transport(cause);
         }
-        from_code(&status)
+        from_code(status)
     }
 }
 
@@ -221,7 +267,7 @@ fn message(status: &Status) -> String {
     }
 }
 
-fn from_detail(detail: ErrorDetail, status: &Status) -> Error {
+fn from_detail(detail: ErrorDetail, status: Status) -> Error {
     match detail.reason {
         Some(Reason::FencingTokenMismatch(token)) => Error::FencingTokenMismatch {
             in_force: token.into(),
@@ -239,10 +285,11 @@ fn from_detail(detail: ErrorDetail, status: &Status) -> Error {
                 blames_node: draining,
                 is_stream_closed: matches!(detail.reason, Some(Reason::StreamClosed(true))),
                 code: detail.code,
-                message: message(status),
+                message: message(&status),
                 retryable: detail.retryable,
                 may_have_happened: detail.may_have_happened,
                 retry_after: detail.retry_after_ms.map(Duration::from_millis),
+                source: status.into(),
             }))
         }
     }
@@ -251,22 +298,35 @@ fn from_detail(detail: ErrorDetail, status: &Status) -> Error {
 /// The status was made on this side of the connection. Only where the cause shows that the server did not get the whole
 /// request, or passed it over, is it known not to have happened: no connection was there, or it closed before the
 /// request's turn came.
-fn from_transport(status: &Status) -> Error {
-    let mut source = status.source();
-    let mut text = status.message().to_owned();
-    while let Some(error) = source {
-        text = error.to_string();
-        let unsent = error.is::<tonic::ConnectError>()
+fn from_transport(cause: &(dyn StdError + 'static)) -> Error {
+    let unsent = chain(cause).any(|error| {
+        error.is::<tonic::ConnectError>()
             || error
                 .downcast_ref::<hyper::Error>()
                 .is_some_and(hyper::Error::is_canceled)
-            || error.downcast_ref::<h2::Error>().is_some_and(is_passed_over);
-        if unsent {
-            return Error::Unreachable(text.into());
-        }
-        source = error.source();
+            || error.downcast_ref::<h2::Error>().is_some_and(is_passed_over)
+    });
+    let text = with_causes(cause).into();
+    if unsent {
+        Error::Unreachable(text)
+    } else {
+        Error::Broken(text)
     }
-    Error::Broken(text.into())
+}
+
+fn chain<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    successors(Some(error), |&error| error.source())
+}
+
+/// Formats an error with all its causes, for the variants whose stable shape has room only for a string.
+pub(crate) fn with_causes(error: &(dyn StdError + 'static)) -> String {
+    // This wrapper says only "transport error", and some others repeat the message of their cause.
+    let mut messages: Vec<_> = chain(error)
+        .filter(|error| !error.is::<tonic::transport::Error>() || error.source().is_none())
+        .map(ToString::to_string)
+        .collect();
+    messages.dedup_by(|cause, outer| outer.ends_with(cause.as_str()));
+    messages.join(": ")
 }
 
 /// A server that stops names the last request that it takes up, and serves that one to its end. Only requests behind it
@@ -276,7 +336,7 @@ fn is_passed_over(error: &h2::Error) -> bool {
 }
 
 /// The answer came from another program than Millrace, such as a proxy, or was cut off.
-fn from_code(status: &Status) -> Error {
+fn from_code(status: Status) -> Error {
     let (retryable, may_have_happened) = match status.code() {
         Code::InvalidArgument
         | Code::NotFound
@@ -303,6 +363,7 @@ fn from_code(status: &Status) -> Error {
         retry_after: None,
         blames_node: retryable,
         is_stream_closed: false,
+        source: status.into(),
     }))
 }
 

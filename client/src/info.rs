@@ -8,51 +8,50 @@ use millrace_api::grpc;
 use crate::error::Error;
 use crate::list::Named;
 
-/// What a request to create or ensure found.
+/// The effect of [`Basin::ensure`](crate::Basin::ensure) or [`Stream::ensure`](crate::Stream::ensure).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// It did not exist.
+    /// The basin or stream was created.
     Created,
-    /// It existed, with another configuration.
+    /// Its configuration was replaced.
     Updated,
-    /// It was as asked for already. Also the answer to a request that was made again by the client, when the first
-    /// try had been applied.
+    /// It already had this configuration, possibly from an earlier attempt of the same call.
     Unchanged,
 }
 
-/// A basin, as it was when the server answered.
+/// A basin's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BasinInfo {
-    /// Its name.
+    /// The basin's name.
     pub name: String,
-    /// Where it is, if the server says so.
+    /// The name of its [`Location`](crate::Location), if the server reports one.
     pub location: Option<String>,
-    /// Milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_at_ms: u64,
-    /// Milliseconds since the Unix epoch; set from the moment of deletion until the name is free.
+    /// The deletion time, in milliseconds since the Unix epoch, if the basin is being deleted.
     pub deleted_at_ms: Option<u64>,
 }
 
-/// A stream, as it was when the server answered.
+/// A stream's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamInfo {
-    /// Its name.
+    /// The stream's name.
     pub name: String,
-    /// Milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_at_ms: u64,
-    /// Milliseconds since the Unix epoch; set from the moment of deletion until the name is free.
+    /// The deletion time, in milliseconds since the Unix epoch, if the stream is being deleted.
     pub deleted_at_ms: Option<u64>,
-    /// What its records are encrypted with, if they are.
+    /// The cipher, if the stream is encrypted.
     pub cipher: Option<Cipher>,
-    /// Its media type, if the Durable Streams protocol created it.
+    /// The media type, if the stream was created through the Durable Streams protocol.
     pub content_type: Option<String>,
-    /// It is deleted after this many seconds without a read or an append.
+    /// The number of seconds without a read or an append after which the stream is deleted.
     pub ttl_secs: Option<u64>,
-    /// When it is deleted, in milliseconds since the Unix epoch. With a TTL, only the earliest possible time.
+    /// The expiry time, in milliseconds since the Unix epoch. With a TTL, this is the earliest possible time.
     pub expires_at_ms: Option<u64>,
-    /// The source of a fork, if it is within the token's scope.
+    /// The stream that this one was forked from, if it is within the access token's scope.
     pub forked_from: Option<String>,
 }
 

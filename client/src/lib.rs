@@ -1,12 +1,19 @@
-//! The client of Millrace, a store of durable streams.
+//! The Rust client for Millrace, a store of durable streams.
+//!
+//! A [`Client`] connects to a node or cluster over gRPC. A [`Basin`] is a namespace for streams, and a [`Stream`] is an
+//! ordered sequence of records. The client needs a Tokio runtime with time and I/O enabled.
+//!
+//! Start a node with `millrace dev`, then append two records and read them back:
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), millrace_client::Error> {
 //! use futures::StreamExt;
-//! use millrace_client::{Batch, Client, ReadOptions, StreamConfig};
+//! use millrace_client::{BasinConfig, Batch, Client, ReadOptions, StreamConfig};
 //!
 //! let client = Client::builder().endpoints(["http://localhost:8080"]).build()?;
-//! let stream = client.basin("my-basin")?.stream("orders/eu")?;
+//! let basin = client.basin("my-basin")?;
+//! basin.create_if_missing(BasinConfig::default()).await?;
+//! let stream = basin.stream("orders/eu")?;
 //! stream.create_if_missing(StreamConfig::default()).await?;
 //!
 //! let ack = stream.append(Batch::new(["first", "second"])?).await?;
@@ -20,19 +27,48 @@
 //! # }
 //! ```
 //!
-//! # What holds for every call
+//! # Common tasks
 //!
-//! - `Ok` of anything that appends means durable.
-//! - Every [`Error`] answers [`retryable`](Error::retryable) and [`may_have_happened`](Error::may_have_happened). The
-//!   client repeats what is safe to repeat, as far as its [`RetryPolicy`] goes, and nothing else.
-//! - Any endpoint answers any call. One that fails is avoided for a while, and where a reply names the node that serves
-//!   a stream, later calls for the stream go there.
-//! - No future is needed for something to be undone: dropping one stops waiting, and what was sent may be applied.
-//! - Memory is bounded by the options of sessions and by flow-control windows, whatever the server does.
-//! - With the feature `trace-context`, on by default, each call carries the W3C trace context of the current span; a
-//!   session's calls carry that of the span it was opened in.
+//! | Task | API |
+//! |---|---|
+//! | Append one batch | [`Stream::append`] |
+//! | Append many batches in order, without duplicates | [`AppendSession`] |
+//! | Append single records, batched automatically | [`Producer`] |
+//! | Coordinate writers | [`Batch::match_seq_num`], [`Stream::fence`] |
+//! | Read one batch | [`Stream::read`] |
+//! | Read or follow a whole stream | [`ReadSession`] |
+//! | Keep records for other than the default seven days | [`StreamConfig::retention`], [`Stream::trim`] |
+//! | Control access | [`tokens`], [`Stream::read_link`], [`Stream::with_encryption_key`] |
 //!
-//! Everything needs a Tokio runtime with time and I/O enabled.
+//! # Errors and retries
+//!
+//! An append is durable once it is acknowledged. Every [`Error`] says whether the request is
+//! [retryable](Error::retryable) and whether it [may have been applied](Error::may_have_happened). The client retries
+//! automatically when that is safe, according to its [`RetryPolicy`]. Names such as `stream_not_found` on these pages
+//! are values of [`Error::code`].
+//!
+//! Any node serves any request. Given several [endpoints](ClientBuilder::endpoints), the client temporarily avoids one
+//! that fails, and sends a stream's requests to the node that owns it.
+//!
+//! # Cancellation and memory
+//!
+//! Dropping a future stops the wait, but a request that was already sent may still be applied. Reads and lists are
+//! cancel safe. A session's memory is limited by its options and the flow-control [`Windows`], even if the server stalls.
+//!
+//! # Testing
+//!
+//! `millrace_server::testing::TestServer` starts a private node for a test. See `docs/guides/testing.md#rust` in the
+//! repository.
+//!
+//! # Older servers
+//!
+//! Some methods need a minimum cluster version. A cluster keeps its previous version until an upgrade is finalized, and
+//! `millrace cluster upgrade` shows the current one.
+//!
+//! # Cargo features
+//!
+//! `trace-context`, enabled by default, sends the W3C trace context of the current `tracing` span with each request.
+//! An append session uses the span in which it was created.
 
 #![deny(missing_docs)]
 

@@ -10,9 +10,10 @@ use crate::info::unix_ms;
 use crate::retry::Safety;
 use crate::{Error, Stream, rpc};
 
-/// Lets its holder read one stream over HTTP without a token, as from a browser's `EventSource`.
+/// A signed URL for reading one stream over HTTP without an access token, for example with a browser's `EventSource`.
+/// Created by [`Stream::read_link`].
 ///
-/// It is a secret, so `Debug` does not show it.
+/// The link is a secret, so `Debug` does not show it.
 #[derive(Clone)]
 pub struct ReadLink {
     path: String,
@@ -20,17 +21,18 @@ pub struct ReadLink {
 }
 
 impl ReadLink {
-    /// The path and query, valid on every node. Read parameters can be appended: `&seq_num=0`.
+    /// Returns the path and query, which are valid on every node. You can append read parameters such as `&seq_num=0`.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// The path behind the address at which its holder reaches a node, such as `https://streams.example`.
+    /// Returns the full URL, given a node's public address such as `https://streams.example`.
     pub fn url(&self, base: &str) -> String {
         format!("{}{}", base.trim_end_matches('/'), self.path)
     }
 
-    /// Milliseconds since the Unix epoch. Earlier than requested if the client's token expires first.
+    /// Returns the expiry time, in milliseconds since the Unix epoch. It is earlier than requested if the client's
+    /// access token expires first.
     pub fn expires_at_ms(&self) -> u64 {
         self.expires_at_ms
     }
@@ -45,11 +47,11 @@ impl fmt::Debug for ReadLink {
 }
 
 impl Stream {
-    /// Creates a link that is valid for this long, or until the client's token is revoked or expires. The stream need not
-    /// exist, and nothing is stored.
+    /// Creates a read link that is valid for `lifetime`, or until the client's access token is revoked or expires. The
+    /// stream need not exist, and the server stores nothing.
     ///
     /// # Errors
-    /// `not_implemented` below cluster version 3, or if the node has links disabled.
+    /// `not_implemented` below [cluster version](crate#older-servers) 3, or if read links are disabled.
     pub async fn read_link(&self, lifetime: Duration) -> Result<ReadLink, Error> {
         self.create_link(Expiry::ExpiresInMs(
             lifetime.as_millis().try_into().unwrap_or(u64::MAX),
@@ -57,7 +59,7 @@ impl Stream {
         .await
     }
 
-    /// Like [`read_link`](Self::read_link), until a given time.
+    /// Like [`read_link`](Self::read_link), with an absolute expiry time.
     pub async fn read_link_until(&self, time: SystemTime) -> Result<ReadLink, Error> {
         self.create_link(Expiry::ExpiresAtMs(unix_ms(time))).await
     }

@@ -4,7 +4,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::error::Error;
 
-/// Which names to list. The default lists all.
+/// Filters and paging for lists of basins, streams and access tokens. The default lists everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListOptions {
     pub(crate) prefix: String,
@@ -13,22 +13,22 @@ pub struct ListOptions {
 }
 
 impl ListOptions {
-    /// Names that begin like this.
+    /// Lists only names that start with `prefix`.
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
         self
     }
 
-    /// Names behind this one, which need not exist.
+    /// Lists only names that sort after `name`, which need not exist.
     #[must_use]
     pub fn start_after(mut self, name: impl Into<String>) -> Self {
         self.start_after = name.into();
         self
     }
 
-    /// Names that one call asks for; 0 and everything above 1000 mean 1000, the default. Does not bound the list:
-    /// whoever wants ten names takes ten.
+    /// Sets the number of items per request. The default and maximum is 1,000, and 0 selects the default. To limit the
+    /// whole list, use [`StreamExt::take`].
     #[must_use]
     pub fn page_size(mut self, names: u32) -> Self {
         self.page_size = names;
@@ -40,7 +40,7 @@ impl ListOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page<T> {
-    /// In byte order of their names.
+    /// The items, in byte order of their names.
     pub items: Vec<T>,
     /// Whether there is another page. To get it, pass the last name to [`ListOptions::start_after`].
     pub has_more: bool,

@@ -5,15 +5,15 @@ use millrace_api::grpc::{self, GetDefaultLocationRequest, ListLocationsRequest, 
 use crate::retry::Safety;
 use crate::{Client, Error, rpc};
 
-/// A place where basins can be created.
+/// A location for basins. A cluster has exactly one, named by its `location` setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Location {
-    /// Its name.
+    /// The location's name.
     pub name: String,
-    /// The storage classes that it offers.
+    /// The available storage classes.
     pub storage_classes: Vec<String>,
-    /// The class of streams that name none.
+    /// The storage class of streams that do not specify one.
     pub default_storage_class: String,
 }
 
@@ -26,7 +26,7 @@ fn location(info: grpc::LocationInfo) -> Location {
 }
 
 impl Client {
-    /// All locations.
+    /// Lists the locations.
     pub async fn locations(&self) -> Result<Vec<Location>, Error> {
         let message = ListLocationsRequest {};
         let reply = self
@@ -37,7 +37,7 @@ impl Client {
         Ok(reply.await?.locations.into_iter().map(location).collect())
     }
 
-    /// The location of new basins.
+    /// Returns the default location for new basins.
     pub async fn default_location(&self) -> Result<Location, Error> {
         let message = GetDefaultLocationRequest {};
         let reply = self
@@ -48,7 +48,7 @@ impl Client {
         reply.await.map(location)
     }
 
-    /// Chooses one of [`locations`](Self::locations) as the default.
+    /// Sets the default location, which must be one of [`locations`](Self::locations).
     pub async fn set_default_location(&self, name: &str) -> Result<Location, Error> {
         let message = SetDefaultLocationRequest {
             location: name.into(),

@@ -10,12 +10,14 @@ use prost::Message;
 
 use crate::error::Error;
 
-/// One record to append.
+/// A record to append, with a body, optional headers and an optional timestamp.
+///
+/// Anything that converts into [`Bytes`], such as a `String` or `Vec<u8>`, also converts into a record.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record(pub(crate) AppendRecord);
 
 impl Record {
-    /// A record with this body and no headers.
+    /// Creates a record with this body and no headers.
     pub fn new(body: impl Into<Bytes>) -> Self {
         Self(AppendRecord {
             timestamp: None,
@@ -24,7 +26,7 @@ impl Record {
         })
     }
 
-    /// Adds a header, behind those it has. Names may repeat and must not be empty.
+    /// Adds a header. Headers keep their order. Names may repeat, but must not be empty.
     #[must_use]
     pub fn header(mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         self.0.headers.push(Header {
@@ -34,15 +36,16 @@ impl Record {
         self
     }
 
-    /// The record's timestamp, in milliseconds since the Unix epoch; what becomes of it is for the stream's
-    /// configuration to say. Without it the server chooses.
+    /// Sets the timestamp, in milliseconds since the Unix epoch. The stream's
+    /// [`TimestampingMode`](crate::TimestampingMode) determines whether it is optional, required or ignored.
     #[must_use]
     pub fn timestamp(mut self, timestamp: Timestamp) -> Self {
         self.0.timestamp = Some(timestamp);
         self
     }
 
-    /// What it is accounted for: 8 bytes, 2 per header, and the lengths of names, values and body.
+    /// Returns the size that counts toward limits and usage: 8 bytes, plus 2 per header, plus the lengths of the header
+    /// names, header values and body.
     pub fn metered_bytes(&self) -> usize {
         self.0.metered_bytes()
     }
@@ -62,7 +65,7 @@ impl<T: Into<Bytes>> From<T> for Record {
     }
 }
 
-/// Records that are appended together, one behind the other, or not at all: 1 to 1000 of them, 1 MiB metered.
+/// Records that are appended atomically and get consecutive sequence numbers.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Batch {
     input: AppendInput,
@@ -70,8 +73,11 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Creates a batch.
+    ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no record, if there are more than 1000, or if they weigh more than 1 MiB.
+    /// [`Error::Invalid`] unless there are 1 to 1,000 records with a total [metered size](Record::metered_bytes) of at
+    /// most 1 MiB.
     pub fn new<R: Into<Record>>(records: impl IntoIterator<Item = R>) -> Result<Self, Error> {
         let records: Vec<_> = records
             .into_iter()
@@ -102,15 +108,15 @@ impl Batch {
         })
     }
 
-    /// Appends only if the first record gets this sequence number; else fails with [`Error::SeqNumMismatch`].
+    /// Makes the append fail with [`Error::SeqNumMismatch`] unless its first record would get this sequence number.
     #[must_use]
     pub fn match_seq_num(mut self, seq_num: SeqNum) -> Self {
         self.input.match_seq_num = Some(seq_num);
         self
     }
 
-    /// Appends only if the stream is fenced with this token; else fails with [`Error::FencingTokenMismatch`]. An empty
-    /// token asks for a stream that is not fenced.
+    /// Makes the append fail with [`Error::FencingTokenMismatch`] unless this is the stream's current
+    /// [fencing token](crate::Stream::fence). An empty token matches a stream that is not fenced.
     #[must_use]
     pub fn fencing_token(mut self, token: &FencingToken) -> Self {
         self.input.fencing_token = Some(token.to_string());
@@ -131,12 +137,12 @@ impl Batch {
         Ok(self)
     }
 
-    /// Number of records, 1 to 1000.
+    /// Returns the number of records.
     pub fn records(&self) -> usize {
         self.input.records.len()
     }
 
-    /// Sum over the records, at most 1 MiB.
+    /// Returns the total [metered size](Record::metered_bytes) of the records.
     pub fn metered_bytes(&self) -> usize {
         self.metered_bytes
     }

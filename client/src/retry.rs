@@ -12,38 +12,42 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// Cost of a retry, in successes.
 const RETRY_COST: u64 = 10;
 
-/// How failures are met.
+/// Limits and delays for automatic retries.
 ///
-/// Only what is safe is made again: reads and lists; creations, which carry a request token; replacements and changes
-/// of a configuration; and whatever else failed with an error that is retryable and promises that nothing happened.
-/// Deletions are not repeated when they may have happened, for the name may be somebody else's by then.
+/// After a [retryable](Error::retryable) error, the client retries reads and idempotent requests, such as creating or
+/// reconfiguring a stream. It retries other requests, such as deletions and single appends, only if the failed attempt
+/// [was not applied](Error::may_have_happened).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Tries of one call in all; 0 is taken as 1. Sessions go by [`patience`](Self::patience) instead.
+    /// The maximum number of attempts per call, including the first; 0 is treated as 1. Sessions use
+    /// [`patience`](Self::patience) instead. Default: 5.
     pub attempts_max: u32,
-    /// The first pause. Each further one is twice as long, and all are prolonged at random by up to their own length.
+    /// The delay before the first retry. It doubles with each retry, and random jitter adds up to 100%. Default: 50 ms.
     pub delay_min: Duration,
-    /// Bound of the pause before it is prolonged.
+    /// The maximum delay before jitter. The server can [request](Error::retry_after) a longer delay, of up to 30
+    /// seconds. Default: 2 seconds.
     pub delay_max: Duration,
-    /// Retries that the whole client has in store. A retry takes one, ten successes give one back, so that a server in
-    /// trouble is not asked much more often than a healthy one. A call that finds none left fails with the error that
-    /// it has; a session waits for `delay_max` before each try. 0 never retries a call, except once to replace a
-    /// provider's rejected token.
+    /// The retry budget of the whole client, which keeps retries from overloading a failing server. Default: 100.
+    ///
+    /// Each retry uses one unit, and ten calls that succeed on their first attempt restore one. While the budget is
+    /// empty, sessions wait at least `delay_max` between attempts, and calls are not retried, except once to replace a
+    /// token provider's rejected token.
     pub budget: u32,
-    /// How long a session goes on trying while nothing moves: no ack, or no batch.
+    /// How long a session keeps retrying without progress. Default: 60 seconds.
     pub patience: Duration,
-    /// What becomes of a single append that may have happened.
+    /// Whether to retry a single append whose outcome is unknown. Default: never.
     pub appends: AppendRetry,
 }
 
-/// What to do about a single append, outside of a session, that failed and may have happened.
+/// Whether [`Stream::append`](crate::Stream::append) retries when the outcome is unknown. Sessions are not affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AppendRetry {
-    /// Tell the caller.
+    /// Return the error.
     #[default]
     Never,
-    /// Make it again if it carries a `match_seq_num`, which lets at most one of the tries be applied. If the condition
-    /// then fails the outcome is [`Error::Unknown`]: this append, or another one, took the place.
+    /// Retry if the batch has a [`match_seq_num`](crate::Batch::match_seq_num), which prevents a duplicate. If that
+    /// condition then fails, the error is [`Error::Unknown`], because either the earlier attempt or another writer may
+    /// have taken the sequence number.
     IfMatched,
 }
 
@@ -194,6 +198,7 @@ mod tests {
             retry_after: Some(Duration::from_secs(5)),
             blames_node: false,
             is_stream_closed: false,
+            source: tonic::Status::unknown("").into(),
         };
         let mut backoff = Backoff::new(&RetryPolicy::default(), 1);
         assert_eq!(

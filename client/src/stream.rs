@@ -36,9 +36,8 @@ const KEY: &str = "s2-encryption-key";
 /// No release of the server lets a single read wait for longer.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A handle on a stream; cheap to clone.
-///
-/// No method is undone by dropping its future: the request may have been sent, and may be applied.
+/// A handle to a stream, which is a durable, ordered sequence of records. Created by
+/// [`Basin::stream`](crate::Basin::stream), and cheap to clone.
 #[derive(Clone)]
 pub struct Stream {
     shared: Arc<Shared>,
@@ -57,10 +56,11 @@ impl Stream {
         }
     }
 
-    /// A handle with the key of an encrypted stream: one in a basin that had a `stream_cipher` when it was created.
+    /// Sets the encryption key for this handle's appends and reads.
     ///
-    /// The server encrypts what the handle appends, decrypts what it reads, and keeps no copy of the key: if that is lost,
-    /// so are the records. A stream that is not encrypted takes no notice.
+    /// A stream is encrypted if its basin had a [`stream_cipher`](crate::BasinConfig::stream_cipher) when the stream
+    /// was created. Other streams ignore the key. The server encrypts and decrypts the records but does not store the
+    /// key, so **losing the key loses the records**.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -88,12 +88,13 @@ impl Stream {
         }
     }
 
-    /// A handle whose appends and reads give the stream this configuration, if they create it.
+    /// Sets the configuration to use if an append or read through this handle creates the stream.
     ///
-    /// They do so only in a basin with `create_stream_on_append` or `create_stream_on_read`. Unset fields come from the
-    /// basin's defaults, and an existing stream is not changed. With this handle, [`check_tail`](Self::check_tail) also
-    /// needs the `read` permission. Releases up to 1a52e65 refuse its appends, reads and tail checks with
-    /// `not_implemented`.
+    /// That happens only in a basin with `create_stream_on_append` or `create_stream_on_read`. Unset fields come from
+    /// the basin's defaults, and an existing stream is not changed. With this handle, [`check_tail`](Self::check_tail)
+    /// also needs the `read` permission.
+    ///
+    /// A server that is too old for this option refuses appends, reads and tail checks with `not_implemented`.
     pub fn with_auto_create_config(self, config: StreamConfig) -> Self {
         let encoded = grpc::StreamConfig::from(config).encode_to_vec();
         Self {
@@ -102,30 +103,30 @@ impl Stream {
         }
     }
 
-    /// Name of its basin.
+    /// Returns the name of the stream's basin.
     pub fn basin(&self) -> &str {
         &self.route.basin
     }
 
-    /// Its name.
+    /// Returns the stream's name.
     pub fn name(&self) -> &str {
         &self.route.stream
     }
 
-    /// Creates the stream; it exists when this returns `Ok`.
+    /// Creates the stream.
     ///
-    /// Carries a request token of its own, so that it is safe to repeat and is. Cancel safety: a dropped call may
-    /// have created it; [`create_with_token`](Self::create_with_token) can be made again.
+    /// The request carries a random idempotency token, so it is retried automatically. To retry after a cancellation or
+    /// a restart of your program, use [`create_with_token`](Self::create_with_token).
     ///
     /// # Errors
-    /// `resource_already_exists` if a stream of this name exists, `stream_deletion_pending` while one is being
-    /// deleted, `basin_not_found`.
+    /// `resource_already_exists` if the stream exists, `stream_deletion_pending` while it is being deleted, or
+    /// `basin_not_found`.
     pub async fn create(&self, config: StreamConfig) -> Result<StreamInfo, Error> {
         self.create_as(config, request_token(&self.shared)).await
     }
 
-    /// The same under a token of the caller's, at most 36 bytes: with the same token and configuration it can be
-    /// repeated at any time, by anybody, and answers as it did the first time. Cancel safe in that sense.
+    /// Like [`create`](Self::create), with your own idempotency token of up to 36 bytes. Repeating the call with the
+    /// same token and configuration succeeds, even from another client.
     pub async fn create_with_token(&self, config: StreamConfig, token: &str) -> Result<StreamInfo, Error> {
         let token = RequestToken::new(token).map_err(|error| Error::invalid(error.to_string()))?;
         self.create_as(config, token.to_string()).await
@@ -146,18 +147,16 @@ impl Stream {
         present(reply.stream, "stream")?.try_into()
     }
 
-    /// Like [`create`](Self::create), but leaves an existing stream unchanged and returns `false`. Cancel safe.
+    /// Creates the stream and returns `true`, or leaves an existing stream unchanged and returns `false`.
     pub async fn create_if_missing(&self, config: StreamConfig) -> Result<bool, Error> {
         was_missing(self.create(config).await)
     }
 
-    /// Creates the stream, or replaces its configuration. To keep an existing one, use
+    /// Creates the stream, or replaces its configuration. To keep an existing configuration, use
     /// [`create_if_missing`](Self::create_if_missing).
     ///
-    /// Unset fields take the basin's defaults, but never shorten the retention of a stream that has been used, and never
-    /// enable or shorten delete-on-empty.
-    ///
-    /// Cancel safety: a dropped call may have been applied; it can be made again.
+    /// Unset fields take the basin's defaults, but never shorten the retention of a stream that has been used, and
+    /// never enable or shorten delete-on-empty. The call is idempotent.
     pub async fn ensure(&self, config: StreamConfig) -> Result<(Outcome, StreamInfo), Error> {
         let message = EnsureStreamRequest {
             basin: self.route.basin.to_string(),
@@ -175,7 +174,7 @@ impl Stream {
         ))
     }
 
-    /// Its configuration. Cancel safe.
+    /// Returns the stream's configuration.
     pub async fn config(&self) -> Result<StreamConfig, Error> {
         self.get_config().await?.try_into().map_err(message_error)
     }
@@ -193,9 +192,7 @@ impl Stream {
         present(reply.config, "config")
     }
 
-    /// Changes part of the configuration and gives back the whole as it is then.
-    ///
-    /// Cancel safety: a dropped call may have been applied; it can be made again.
+    /// Changes the given fields and returns the resulting configuration. The call is idempotent.
     pub async fn reconfigure(&self, change: StreamReconfiguration) -> Result<StreamConfig, Error> {
         let config = self.change_config(change.into()).await?;
         config.try_into().map_err(message_error)
@@ -218,11 +215,11 @@ impl Stream {
         present(reply.config, "config")
     }
 
-    /// Deletes the stream: nothing of it can be read or appended when this returns `Ok`; the name is free some time
-    /// later.
+    /// Deletes the stream. It becomes inaccessible immediately, but the name can be reused only after a background
+    /// cleanup.
     ///
-    /// Not repeated when it may have happened, for the name may be somebody else's by then. Cancel safety: a dropped
-    /// call may have deleted it.
+    /// The request is not retried if its outcome is unknown, because a retry could delete a new stream of the same
+    /// name.
     pub async fn delete(&self) -> Result<(), Error> {
         let message = DeleteStreamRequest {
             basin: self.route.basin.to_string(),
@@ -241,15 +238,16 @@ impl Stream {
         existed(self.delete().await)
     }
 
-    /// Appends one batch; it is durable when this returns `Ok`.
+    /// Appends one batch, which is durable when this returns `Ok`.
     ///
-    /// For one batch after the other, an [`append_session`](Self::append_session) is faster, and goes on where a
-    /// single append has to say that the outcome is unknown. Appends that are on their way together may land in any
-    /// order.
+    /// Concurrent calls may be applied in any order, and a canceled call may still be applied. For many batches, use an
+    /// [`append_session`](Self::append_session), which is faster, keeps their order and retries without duplicates.
     ///
-    /// An error whose [`may_have_happened`](Error::may_have_happened) is false promises that nothing was appended.
-    /// Others are only followed by another try if [`AppendRetry::IfMatched`] says so and the batch has a
-    /// `match_seq_num`. Cancel safety: a dropped call may have appended.
+    /// # Errors
+    /// If [`Error::may_have_happened`] is false, nothing was appended. Otherwise a retry could duplicate the batch, so
+    /// the client retries only under [`AppendRetry::IfMatched`].
+    ///
+    /// # Example
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -295,10 +293,10 @@ impl Stream {
         AppendAck::checked(present(reply.ack, "ack")?, records)
     }
 
-    /// Fences the stream: from this record on, an append that carries a token must carry this one. An empty token
-    /// lifts the fence. The fence is in force when this returns `Ok`.
+    /// Sets the stream's fencing token, so that later appends with a different token fail. An empty token removes the
+    /// fence. **Appends without a token are still accepted.**
     ///
-    /// Changes nothing for appends that carry no token. Cancel safety and errors as for [`append`](Self::append).
+    /// This appends a command record, with the same errors and cancellation behavior as [`append`](Self::append).
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -318,7 +316,7 @@ impl Stream {
         self.append(fence_batch(token)?).await
     }
 
-    /// The same, but only if `current` is the token in force.
+    /// Like [`fence`](Self::fence), but only if `current` is the stream's fencing token.
     ///
     /// # Errors
     /// [`Error::FencingTokenMismatch`] if it is not.
@@ -326,17 +324,17 @@ impl Stream {
         self.append(fence_batch(token)?.fencing_token(current)).await
     }
 
-    /// Gives up the records before `seq_num`. That they may go is durable when this returns `Ok`; when they cannot be
-    /// read any more is for the server to choose. A stream is never trimmed beyond the trim itself.
+    /// Marks the records before `seq_num` for deletion. The trim is durable on `Ok`, but the records may stay readable
+    /// for a while. Records appended after the trim are never affected.
     ///
-    /// Cancel safety and errors as for [`append`](Self::append).
+    /// This appends a command record, with the same errors and cancellation behavior as [`append`](Self::append).
     pub async fn trim(&self, seq_num: SeqNum) -> Result<AppendAck, Error> {
         self.append(Batch::one(Record::command(&Command::Trim(seq_num)))?)
             .await
     }
 
-    /// The next sequence number, with the last record's timestamp: every append that was acknowledged before this
-    /// was called is behind it. Cancel safe.
+    /// Returns the tail: the next sequence number and the last record's timestamp. It reflects every append
+    /// acknowledged before this call.
     pub async fn check_tail(&self) -> Result<StreamPosition, Error> {
         let message = CheckTailRequest {
             basin: self.route.basin.to_string(),
@@ -352,13 +350,13 @@ impl Stream {
         Ok(present(reply.tail, "tail")?.into())
     }
 
-    /// Reads one batch of what is there, at most 1000 records and 1 MiB; waits only for the first record, only if
-    /// asked to, and for less than a minute.
+    /// Reads one batch of up to 1,000 records and 1 MiB. Cancel safe.
     ///
-    /// An empty batch says that no record came. Cancel safe.
+    /// With [`ReadOptions::wait`], a read at the tail waits for the first record, for at most 55 seconds, and returns
+    /// an empty batch if none arrives.
     ///
     /// # Errors
-    /// [`Error::PastTail`] if the read starts at or beyond the tail and is not to wait there.
+    /// [`Error::PastTail`] if the read starts at the tail without a wait, or beyond the tail.
     pub async fn read(&self, options: ReadOptions) -> Result<ReadBatch, Error> {
         let request = options.request();
         let limit = self.shared.request_timeout + request.wait.unwrap_or_default().min(SERVER_WAIT_MAX);
@@ -373,33 +371,33 @@ impl Stream {
         ReadBatch::decode(reply.into_batch_bytes()).map(|batch| options.filter(batch))
     }
 
-    /// Reads batch after batch, across breaks of the connection; see [`ReadSession`]. Asks nobody before the first
-    /// batch is taken.
+    /// Creates a [`ReadSession`], which reads any number of batches and can follow the stream. It connects when it is
+    /// first polled.
     pub fn read_session(&self, options: ReadOptions) -> ReadSession {
         ReadSession::new(self.clone(), options)
     }
 
-    /// Appends batch after batch, in order, many on their way at once; see [`AppendSession`]. Asks nobody before the
-    /// first batch is submitted: a stream that does not exist shows in the first ticket.
+    /// Creates an [`AppendSession`], which appends batches in order. It connects when the first batch is submitted, so
+    /// the first ticket reports errors such as a missing stream.
     ///
     /// # Errors
-    /// [`Error::Invalid`] outside of a Tokio runtime, on which the session lives.
+    /// [`Error::Invalid`] if called outside a Tokio runtime.
     pub fn append_session(&self, options: AppendSessionOptions) -> Result<AppendSession, Error> {
         AppendSession::new(self.clone(), options)
     }
 
-    /// Appends record after record, in batches that it makes by itself; see [`Producer`].
+    /// Creates a [`Producer`], which collects single records into batches.
     ///
     /// # Errors
-    /// [`Error::Invalid`] outside of a Tokio runtime, on which the producer lives.
+    /// [`Error::Invalid`] if called outside a Tokio runtime.
     pub fn producer(&self, options: ProducerOptions) -> Result<Producer, Error> {
         Producer::new(self.clone(), options, None)
     }
 
-    /// A [`producer`](Self::producer) whose records get consecutive sequence numbers from `match_seq_num` on.
+    /// Like [`producer`](Self::producer), but requires consecutive sequence numbers that start at `match_seq_num`.
     ///
-    /// Every batch carries a [`match_seq_num`](Batch::match_seq_num). If the stream's tail is elsewhere, or another writer
-    /// appends in between, the producer ends with [`Error::SeqNumMismatch`].
+    /// If the stream's tail differs, or another writer appends in between, the producer fails with
+    /// [`Error::SeqNumMismatch`].
     pub fn producer_at(&self, match_seq_num: SeqNum, options: ProducerOptions) -> Result<Producer, Error> {
         Producer::new(self.clone(), options, Some(match_seq_num))
     }

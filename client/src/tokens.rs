@@ -31,13 +31,13 @@ use crate::list::{ListOptions, Named, Page, pages};
 use crate::retry::Safety;
 use crate::{Client, Error, rpc};
 
-/// A token to issue.
+/// The parameters for [`Client::issue_token`].
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct NewToken(grpc::AccessTokenInfo);
 
 impl NewToken {
-    /// The ID has 1 to 96 bytes. A kind of name that the scope leaves out matches nothing.
+    /// Describes a token with this scope and an ID of 1 to 96 bytes.
     pub fn new(id: impl Into<String>, scope: Scope) -> Self {
         Self(grpc::AccessTokenInfo {
             id: id.into(),
@@ -46,7 +46,7 @@ impl NewToken {
         })
     }
 
-    /// Default: when the issuing token expires.
+    /// Sets the expiry time. Default: that of the issuing token.
     pub fn expires_at(mut self, time: SystemTime) -> Self {
         self.0.expires_at = Some(Rfc3339(unix_ms(time)).to_string());
         self
@@ -59,19 +59,19 @@ impl NewToken {
     }
 }
 
-/// A token, without its secret.
+/// An access token's metadata, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TokenInfo {
-    /// Its ID.
+    /// The token's ID.
     pub id: String,
-    /// What it may do.
+    /// The token's permissions.
     pub scope: Scope,
-    /// Milliseconds since the Unix epoch; `None` if it never expires.
+    /// The expiry time, in milliseconds since the Unix epoch, or `None` if the token never expires.
     pub expires_at_ms: Option<u64>,
     /// See [`NewToken::auto_prefix_streams`].
     pub auto_prefix_streams: bool,
-    /// The IDs of its issuers that the caller may see, nearest first.
+    /// The IDs in the token's chain of issuers that the caller may see, nearest first.
     pub issuers: Vec<String>,
 }
 
@@ -110,7 +110,7 @@ impl Client {
         Ok(reply.await?.access_token)
     }
 
-    /// The tokens in the caller's scope, ordered by ID. Pages are fetched as in [`basins`](Self::basins).
+    /// Lists the tokens in the caller's scope, ordered by ID. Pages are fetched as for [`basins`](Self::basins).
     pub fn tokens(
         &self,
         options: ListOptions,
@@ -122,7 +122,7 @@ impl Client {
         })
     }
 
-    /// One page of [`tokens`](Self::tokens).
+    /// Returns one page of [`tokens`](Self::tokens).
     pub async fn tokens_page(&self, options: ListOptions) -> Result<Page<TokenInfo>, Error> {
         let message = ListAccessTokensRequest {
             prefix: options.prefix,
@@ -146,7 +146,8 @@ impl Client {
         self.revoke(id, false).await.map(drop)
     }
 
-    /// Revokes a token and all its descendants, and returns how many tokens that were. Needs cluster version 3.
+    /// Revokes a token and all tokens issued from it, directly or indirectly, and returns the number revoked. Needs
+    /// [cluster version](crate#older-servers) 3.
     pub async fn revoke_token_cascade(&self, id: &str) -> Result<u64, Error> {
         self.revoke(id, true).await?.ok_or_else(|| {
             Error::corrupt("the node's release does not support cascades, and revoked only the token itself")

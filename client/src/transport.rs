@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
 
-use crate::error::Error;
+use crate::error::{Error, with_causes};
 
 /// Bytes that the server may send on one stream before they are taken: at 4 GB/s it covers 2 ms of round trip, at the
 /// 100 MB/s of one distant reader 80 ms. On loopback a window of 64 KiB, the default of HTTP/2, has a third of the
@@ -32,15 +32,17 @@ const FRAME_BYTES_MAX: u32 = 1 << 20;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Windows of HTTP/2 flow control: how much a server may send ahead of what is taken here.
+/// HTTP/2 flow-control windows, which limit how much unread data the server may send.
 ///
-/// They bound the memory that each reader can cost: its stream window, and the batch in hand.
+/// A read session buffers at most `stream_bytes` plus one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Windows {
-    /// Bytes per read session or call.
+    /// The window of each call or session. Default: 8 MiB.
     pub stream_bytes: u32,
-    /// Bytes of a connection that up to 100 calls and append sessions share. Those of read sessions get 64 times
-    /// `stream_bytes`, one for each session on them.
+    /// The window of a connection, shared by up to 100 calls and append sessions. Default: 16 MiB.
+    ///
+    /// Read sessions use separate connections, with room for 64 times `stream_bytes`, so that a stalled reader cannot
+    /// block another.
     pub connection_bytes: u32,
 }
 
@@ -111,7 +113,7 @@ impl Connections {
             match &config.tls {
                 Some(tls) if secure => endpoint
                     .tls_config(tls.clone())
-                    .map_err(|error| Error::invalid(format!("TLS: {error}"))),
+                    .map_err(|error| Error::invalid(format!("TLS: {}", with_causes(&error)))),
                 _ => Ok(endpoint),
             }
         };

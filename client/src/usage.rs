@@ -27,13 +27,13 @@ use crate::info::unix_ms;
 use crate::retry::Safety;
 use crate::{Basin, Client, Error, Stream, rpc};
 
-/// The time that usage is requested for.
+/// The time range and resolution of a usage query.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
 pub struct Period(UsagePeriod);
 
 impl Period {
-    /// At most 90 days, and not in the future.
+    /// Creates a period, which must be at most 90 days long and not in the future.
     pub fn new(range: Range<SystemTime>) -> Self {
         let seconds = |time| Some(u32::try_from(unix_ms(time) / 1000).unwrap_or(u32::MAX));
         Self(UsagePeriod {
@@ -43,7 +43,7 @@ impl Period {
         })
     }
 
-    /// The distance between points. Storage is available only by hour for a basin, and by minute for a stream.
+    /// Sets the interval between points. Storage is available only by hour for a basin, and by minute for a stream.
     pub fn interval(mut self, interval: Interval) -> Self {
         self.0.set_interval(match interval {
             Interval::Minute => UsageInterval::Minute,
@@ -54,35 +54,35 @@ impl Period {
     }
 }
 
-/// What is measured for a basin.
+/// The metric that [`Basin::usage`] returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BasinUsage {
     /// Stored bytes.
     Storage,
-    /// Appends.
+    /// The number of appends.
     AppendOps,
-    /// Reads.
+    /// The number of reads.
     ReadOps,
-    /// Appended bytes.
+    /// Bytes appended.
     AppendThroughput,
-    /// Read bytes.
+    /// Bytes read.
     ReadThroughput,
-    /// Other operations, such as creating streams.
+    /// The number of other operations, such as creating streams.
     BasinOps,
 }
 
-/// Values over time.
+/// A time series of usage values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Series {
-    /// What it counts, such as an operation or a storage class.
+    /// The name of the series, such as an operation or a storage class.
     pub name: String,
-    /// Of the values.
+    /// The unit of the values.
     pub unit: Unit,
-    /// Each value is the sum over this interval from its time on. `None`: it is a reading at its time.
+    /// The interval that each value sums up, starting at the point's time. `None` for a gauge, such as stored bytes.
     pub interval: Option<Interval>,
-    /// Seconds since the Unix epoch, and the value.
+    /// Pairs of a time, in seconds since the Unix epoch, and a value.
     pub points: Vec<(u32, u64)>,
 }
 
@@ -109,7 +109,7 @@ fn series(message: UsageSeries) -> Result<Series, Error> {
 }
 
 impl Client {
-    /// The names of the basins that were active in the period.
+    /// Returns the names of the basins that were active in the period.
     pub async fn active_basins(&self, period: Period) -> Result<Vec<String>, Error> {
         Ok(self
             .account_usage(AccountUsageSet::ActiveBasins, period)
@@ -117,7 +117,7 @@ impl Client {
             .active_basins)
     }
 
-    /// Operations on the account, such as creating basins.
+    /// Returns the number of account operations over time, such as creating basins.
     pub async fn usage(&self, period: Period) -> Result<Vec<Series>, Error> {
         let reply = self.account_usage(AccountUsageSet::AccountOps, period);
         reply.await?.series.into_iter().map(series).collect()
@@ -137,7 +137,7 @@ impl Client {
 }
 
 impl Basin {
-    /// The usage of all its streams together.
+    /// Returns the combined usage of the basin's streams over time.
     pub async fn usage(&self, kind: BasinUsage, period: Period) -> Result<Vec<Series>, Error> {
         let set = match kind {
             BasinUsage::Storage => BasinUsageSet::Storage,
@@ -162,7 +162,7 @@ impl Basin {
 }
 
 impl Stream {
-    /// The bytes that it stores.
+    /// Returns the stream's stored bytes over time.
     pub async fn usage(&self, period: Period) -> Result<Vec<Series>, Error> {
         let message = GetStreamUsageRequest {
             basin: self.basin().into(),

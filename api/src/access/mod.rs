@@ -19,21 +19,23 @@ use crate::name::{AccessTokenId, BasinName, InvalidName, StreamName};
 pub use self::expiry::Expiry;
 pub use self::operation::{Group, Operation, Right};
 
-/// Names that a token may use.
+/// A set of basin names, stream names or token IDs in a [`Scope`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Names {
-    /// This one; the empty text is none at all.
+    /// Exactly this name. The empty string matches nothing.
     Exact(String),
-    /// All that begin like this; the empty text is all.
+    /// All names with this prefix. The empty string matches everything.
     Prefix(String),
 }
 
 impl Names {
+    /// Returns the set of all names.
     pub fn all() -> Self {
         Self::Prefix(String::new())
     }
 
+    /// Returns whether the set contains `name`.
     pub fn contain(&self, name: &str) -> bool {
         match self {
             Self::Exact(only) => !only.is_empty() && only == name,
@@ -41,7 +43,7 @@ impl Names {
         }
     }
 
-    /// Whether each of the `other` names is among these.
+    /// Returns whether the set contains every name in `other`.
     pub fn cover(&self, other: &Names) -> bool {
         match (self, other) {
             (_, Self::Exact(only)) => only.is_empty() || self.contain(only),
@@ -50,7 +52,7 @@ impl Names {
         }
     }
 
-    /// The same names behind `prefix`.
+    /// Prepends `prefix` to every name.
     pub fn behind(&self, prefix: &str) -> Self {
         match self {
             Self::Exact(none) if none.is_empty() => self.clone(),
@@ -59,7 +61,7 @@ impl Names {
         }
     }
 
-    /// The other way round: `None` if some of the names do not begin with `prefix`.
+    /// Removes `prefix` from every name. Returns `None` if some do not start with it.
     pub fn without(&self, prefix: &str) -> Option<Self> {
         match self {
             Self::Exact(none) if none.is_empty() => Some(self.clone()),
@@ -69,27 +71,33 @@ impl Names {
     }
 }
 
-/// The rights in one group of operations.
+/// The permissions for one group of [`Operation`]s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Rights {
+    /// Allows the group's read operations.
     #[serde(default, deserialize_with = "or_default")]
     pub read: bool,
+    /// Allows the group's write operations. It does not imply `read`.
     #[serde(default, deserialize_with = "or_default")]
     pub write: bool,
 }
 
-/// Operations by their groups.
+/// Permissions for whole groups of operations. [`Operation`] lists the group of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Groups {
+    /// Operations such as listing and creating basins and access tokens.
     #[serde(default, deserialize_with = "or_default")]
     pub account: Rights,
+    /// Operations such as listing, creating and deleting streams.
     #[serde(default, deserialize_with = "or_default")]
     pub basin: Rights,
+    /// Operations such as reading, appending and trimming.
     #[serde(default, deserialize_with = "or_default")]
     pub stream: Rights,
 }
 
 impl Groups {
+    /// Read and write permission for every group.
     pub const ALL: Self = {
         let all = Rights {
             read: true,
@@ -115,24 +123,30 @@ impl Groups {
     }
 }
 
-/// What a token may do, as it was asked for. Kinds of names that are not given have none.
+/// An access token's permissions. The default allows nothing.
+///
+/// A request is allowed if `op_groups` or `ops` grants its operation, and every name that it uses is in scope.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Scope {
+    /// The accessible basins. `None` matches nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basins: Option<Names>,
+    /// The accessible streams in those basins. `None` matches nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub streams: Option<Names>,
+    /// The IDs of the tokens that can be issued, listed or revoked. `None` matches nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_tokens: Option<Names>,
+    /// The allowed groups of operations.
     #[serde(default, deserialize_with = "or_default")]
     pub op_groups: Groups,
-    /// Allowed besides those of the groups. Each once.
+    /// Operations that are allowed in addition to `op_groups`, without duplicates.
     #[serde(default, deserialize_with = "each_once")]
     pub ops: Vec<Operation>,
 }
 
 impl Scope {
-    /// Everything.
+    /// Returns a scope that allows everything.
     pub fn all() -> Self {
         Self {
             basins: Some(Names::all()),
@@ -143,7 +157,7 @@ impl Scope {
         }
     }
 
-    /// Refuses names that nothing can have. Clients that read the scope would stumble over them.
+    /// Checks that all names and prefixes are valid.
     pub fn check(&self) -> Result<(), InvalidName> {
         macro_rules! check {
             ($names:expr, $Name:ident) => {
@@ -160,17 +174,17 @@ impl Scope {
         Ok(())
     }
 
-    /// Whether the operation is allowed on some name.
+    /// Returns whether the scope grants the operation, regardless of names.
     pub fn grants(&self, operation: Operation) -> bool {
         self.op_groups.grant(operation) || self.ops.contains(&operation)
     }
 
-    /// Whether no operation is allowed at all.
+    /// Returns whether the scope grants no operation.
     pub fn is_idle(&self) -> bool {
         !Operation::ALL.iter().any(|operation| self.grants(*operation))
     }
 
-    /// Whether this allows all that the `other` one does.
+    /// Returns whether this scope allows everything that `other` does.
     pub fn covers(&self, other: &Scope) -> bool {
         let mut operations = Operation::ALL.iter();
         let cover = |own: &Option<Names>, other: &Option<Names>| match (own, other) {

@@ -33,21 +33,30 @@ enum On {
 
 macro_rules! operations {
     ($($variant:ident $text:literal in $group:ident $right:ident, on $on:ident;)*) => {
+        /// An operation that an access token can be allowed to perform.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum Operation { $($variant),* }
+        pub enum Operation {
+            $(
+                #[doc = concat!("`", $text, "`, in the group ", stringify!($group), " (", stringify!($right), ").")]
+                $variant
+            ),*
+        }
 
         impl Operation {
+            /// All operations.
             pub const ALL: &'static [Operation] = &[$(Operation::$variant),*];
 
-            /// As it stands in scopes.
+            /// Returns the name used in the HTTP API, such as `list-basins`.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Operation::$variant => $text),* }
             }
 
+            /// Returns the operation's group.
             pub const fn group(self) -> Group {
                 match self { $(Operation::$variant => Group::$group),* }
             }
 
+            /// Returns whether the operation counts as a read or a write in its group.
             pub const fn right(self) -> Right {
                 match self { $(Operation::$variant => Right::$right),* }
             }
@@ -87,18 +96,22 @@ operations! {
 }
 
 impl Operation {
+    /// Looks up an operation by its [name](Self::as_str).
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|known| known.as_str() == text)
     }
 
+    /// Returns whether the operation needs a basin name that is in scope.
     pub fn is_on_basin(self) -> bool {
         matches!(self.on(), On::Basin | On::Stream)
     }
 
+    /// Returns whether the operation needs a stream name that is in scope.
     pub fn is_on_stream(self) -> bool {
         self.on() == On::Stream
     }
 
+    /// Returns whether the operation needs a token ID that is in scope.
     pub fn is_on_access_token(self) -> bool {
         self.on() == On::AccessToken
     }

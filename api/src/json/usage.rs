@@ -2,19 +2,25 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The time that a value of an accumulation stands for.
+/// The resolution of a usage series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Interval {
+    /// One point per minute.
     Minute,
+    /// One point per hour.
     Hour,
+    /// One point per day.
     Day,
 }
 
+/// The unit of a usage series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Unit {
+    /// A number of bytes.
     Bytes,
+    /// A number of operations.
     Operations,
 }
 

@@ -24,18 +24,21 @@ pub(crate) const COMPRESSION: u8 = 0x60;
 pub(crate) const COMPRESSION_SHIFT: u32 = 5;
 pub(crate) const RECONNECT: u8 = 0x10;
 
-/// How a frame's body is compressed.
+/// A compression algorithm for records on the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Compression {
+    /// No compression.
     #[default]
     None,
+    /// Zstandard.
     Zstd,
+    /// Gzip.
     Gzip,
 }
 
 impl Compression {
-    /// The compression for a reply under this `Accept-Encoding`: zstd if offered, else gzip, else none. Join several
-    /// header lines with commas. An offer with `q=0` does not count, and what does not parse is ignored.
+    /// Chooses an algorithm from an `Accept-Encoding` value, preferring zstd to gzip. Entries that are unknown or have
+    /// `q=0` are ignored. Join multiple header lines with commas.
     pub fn from_accept_encoding(value: &str) -> Self {
         let (mut zstd, mut gzip) = (false, false);
         for offer in value.split(',') {

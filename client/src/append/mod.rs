@@ -21,15 +21,15 @@ pub use self::ticket::Ticket;
 use crate::error::Error;
 use crate::info::present;
 
-/// Where a batch is in its stream. It is durable.
+/// The acknowledgement of a durable batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AppendAck {
-    /// Position of the first record.
+    /// The position of the batch's first record.
     pub start: StreamPosition,
-    /// One past the last sequence number, with the last record's timestamp.
+    /// The sequence number after the batch's last record, with that record's timestamp.
     pub end: StreamPosition,
-    /// The stream's tail; ahead of `end` when others append too.
+    /// The stream's tail, which is past `end` if later batches are already durable.
     pub tail: StreamPosition,
 }
 

@@ -23,19 +23,20 @@ use crate::stream::Stream;
 /// What a record costs besides its bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-/// How a [`Producer`] makes batches, and its bounds.
+/// Batching and memory limits for a [`Producer`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerOptions {
-    /// How long the first record of a batch waits for others. 0 takes what is there.
+    /// How long a batch waits for more records after its first. Default: 5 ms.
     pub linger: Duration,
-    /// Records that make a batch full: 1 to 1000.
+    /// The maximum number of records in a batch, from 1 to 1,000 (the default).
     pub batch_records_max: usize,
-    /// Metered bytes that make a batch full, at most 1 MiB. A record that is larger by itself is a batch of its own.
+    /// The maximum [metered size](Record::metered_bytes) of a batch, up to 1 MiB (the default). A larger record is sent
+    /// in a batch of its own.
     pub batch_bytes_max: usize,
-    /// Bytes of records that may be produced and not acknowledged; each counts 256 more than its body and headers. A
-    /// record that is larger by itself waits until it is alone.
+    /// The maximum size of all unacknowledged records, each counted as its metered size plus 256 bytes. A larger record
+    /// waits until no other is in flight. Default: 16 MiB.
     pub bytes_inflight_max: usize,
-    /// Sent with each batch: see [`Batch::fencing_token`].
+    /// The [fencing token](Batch::fencing_token) to send with each batch. Default: none.
     pub fencing_token: Option<FencingToken>,
 }
 
@@ -51,19 +52,19 @@ impl Default for ProducerOptions {
     }
 }
 
-/// Where a record is in its stream. It is durable.
+/// The acknowledgement of a durable record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordAck {
     /// The record's sequence number.
     pub seq_num: SeqNum,
-    /// The batch that it was appended in.
+    /// The acknowledgement of the batch that contains the record.
     pub batch: AppendAck,
 }
 
-/// Resolves to the place of one record; `Ok` means that it is durable.
+/// A future that resolves to `Ok` once a record is durable.
 ///
-/// Cancel safe, and need not be awaited at all: dropping it gives up the answer and not the record.
+/// Dropping the ticket does not cancel the append.
 #[derive(Debug)]
 #[must_use = "the record is not known to be durable until its ticket resolves"]
 pub struct RecordTicket(oneshot::Receiver<Result<RecordAck, Error>>);
@@ -76,12 +77,10 @@ impl Future for RecordTicket {
     }
 }
 
-/// Appends records in the order in which they are produced, over an [`AppendSession`] with all that it promises.
+/// Collects single records into batches and appends them in order. Created by [`Stream::producer`].
 ///
-/// A record waits at most `linger` for others to share its batch. Memory is bounded by `bytes_inflight_max`, whatever
-/// the server does: [`produce`](Self::produce) waits for a permit, which is given back with the ack.
-///
-/// Dropping the producer does not undo: what was produced is still sent, and its tickets resolve.
+/// A producer has the same guarantees and failure behavior as an [`AppendSession`]. If you drop it, it still sends the
+/// queued records and resolves their tickets, as long as the runtime is running.
 ///
 /// ```
 /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -144,14 +143,14 @@ impl Producer {
         })
     }
 
-    /// Waits for a place in the producer, and takes the record; the ticket resolves to its place in the stream.
+    /// Queues a record and returns a ticket for its acknowledgement. Waits while the producer is at its
+    /// [memory limit](ProducerOptions::bytes_inflight_max).
     ///
-    /// Records are appended in the order in which calls to this return. Cancel safe: until this returns, nothing was
-    /// produced.
+    /// Records are appended in the order in which these calls return. A canceled call queues nothing.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the record is larger than 1 MiB; [`Error::NotApplied`] with the reason, if the session
-    /// below has ended.
+    /// [`Error::Invalid`] if the record's metered size exceeds 1 MiB, or [`Error::NotApplied`] if the producer has
+    /// failed.
     pub async fn produce(&self, record: impl Into<Record>) -> Result<RecordTicket, Error> {
         let record = record.into();
         let metered_bytes = record.metered_bytes();
@@ -180,11 +179,10 @@ impl Producer {
         Ok(RecordTicket(receiver))
     }
 
-    /// Sends what lingers, and waits until every record that was produced before this call is acknowledged. Cancel
-    /// safe.
+    /// Sends the current batch immediately, and waits until all records queued so far are durable. Cancel safe.
     ///
     /// # Errors
-    /// The reason why the session below ended, if it did before that.
+    /// The same as for [`AppendSession::flush`].
     pub async fn flush(&self) -> Result<(), Error> {
         let (done, handed_over) = oneshot::channel();
         let sent = self.inbox.send(Message::Flush(done));
@@ -193,12 +191,9 @@ impl Producer {
         self.session.flush().await
     }
 
-    /// Waits until every record is acknowledged, and ends the producer.
+    /// [Flushes](Self::flush) and ends the producer. The stream stays open.
     ///
-    /// Cancel safety: like dropping the producer, which sends what was produced all the same.
-    ///
-    /// # Errors
-    /// The reason why the session below ended before; the tickets say what that means for each record.
+    /// The queued records are still sent if this call is canceled.
     pub async fn close(self) -> Result<(), Error> {
         self.flush().await
     }

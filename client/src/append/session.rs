@@ -17,14 +17,14 @@ use crate::stream::Stream;
 /// What an input costs besides its bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-/// Bounds of an [`AppendSession`].
+/// Memory limits for an [`AppendSession`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendSessionOptions {
-    /// Encoded bytes that may be submitted and not acknowledged. A batch that is larger by itself waits until it is
-    /// alone.
+    /// The maximum size of all unacknowledged batches, each counted as its encoded size plus 256 bytes. A larger batch
+    /// waits until no other is in flight. Default: 16 MiB.
     pub bytes_inflight_max: usize,
-    /// Batches that may be submitted and not acknowledged; 0 is taken as 1. What the server takes at once may be less:
-    /// then the rest waits here.
+    /// The maximum number of unacknowledged batches; 0 is treated as 1. If the server accepts fewer at once, the rest
+    /// are queued in the session. Default: 1,024.
     pub batches_inflight_max: usize,
 }
 
@@ -37,34 +37,32 @@ impl Default for AppendSessionOptions {
     }
 }
 
-/// Appends batches in the order in which they are submitted, with many on their way at once.
+/// Appends batches in order, without waiting for each acknowledgement. Created by [`Stream::append_session`].
 ///
-/// # Exactly once
+/// # Exactly-once delivery
 ///
-/// The session opens a *writer* at the server and numbers its batches. When the connection breaks, or the server that
-/// has the stream dies, the session connects again, to any endpoint, and sends again what was not acknowledged, under
-/// the same numbers; the server applies each number once. So a ticket that resolves to `Ok` stands for one batch,
-/// once, at that place, and after all that were submitted before it.
+/// The session gets a writer ID from the server and numbers its batches. If the connection or the node fails, it
+/// reconnects to any endpoint and resends the unacknowledged batches, and the server discards duplicates. A [`Ticket`]
+/// that resolves to `Ok` means that its batch was appended exactly once, after all batches submitted before it.
 ///
-/// In rare cases nobody can tell any more: the server that comes after may not know the writer. Then the session ends,
-/// and every batch that may have been applied gets [`Error::Unknown`], which says just that. The session never sends
-/// such a batch under another number.
+/// Rarely, the server no longer recognizes the writer after a failover. If any unacknowledged batch may have been
+/// appended, the session then fails with [`Error::Unknown`] instead of risking a duplicate.
 ///
-/// # How it ends
+/// # Failures
 ///
-/// By [`close`](Self::close), by dropping it, or by its first failure: a condition that did not hold, a refusal, a
-/// writer that is not known any more, or no progress for as long as the policy's
-/// [`patience`](crate::RetryPolicy::patience). After a failure all tickets that are open, and all later ones, get an
-/// error. The one that failed gets its own; the others say whether they may have happened, and a batch behind a
-/// condition that failed did not. The exception is a batch that was also sent before a connection broke: that copy may
-/// still arrive, so its error is [`Error::Unknown`] with the condition as its cause.
+/// The session also fails on the first error that is not retryable, such as a failed condition, or after making no
+/// progress for [`RetryPolicy::patience`](crate::RetryPolicy::patience). All pending tickets and later submissions then
+/// fail. Check [`Error::may_have_happened`] on each ticket before you resubmit its batch in a new session.
 ///
-/// Dropping the session does not undo: what was submitted is still sent, and its tickets resolve.
+/// Batches that follow a failed condition are not appended. The exception is a batch that was also sent on an earlier
+/// connection: that copy may still arrive, so its ticket fails with [`Error::Unknown`].
 ///
-/// # Bounds
+/// # Closing
 ///
-/// Memory is bounded by the options, whatever the server does: [`submit`](Self::submit) waits for a permit, which is
-/// given back with the ack.
+/// Call [`close`](Self::close) to wait for all acknowledgements. If you drop the session instead, it still sends the
+/// submitted batches and resolves their tickets, as long as the runtime is running.
+///
+/// # Example
 ///
 /// ```
 /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -103,7 +101,8 @@ pub(crate) struct Progress {
     pub(crate) ended: Option<Result<(), Error>>,
 }
 
-/// A place in the session's memory, for one batch.
+/// A batch for which [`AppendSession::reserve`] has reserved capacity. Dropping it releases the capacity and sends
+/// nothing.
 #[derive(Debug)]
 #[must_use = "a permit reserves capacity in the session until it is used or dropped"]
 pub struct Permit<'a> {
@@ -151,19 +150,21 @@ impl AppendSession {
         })
     }
 
-    /// Waits for a place in the session, and submits the batch; the ticket resolves to its ack.
+    /// Queues a batch and returns a ticket for its acknowledgement. Waits while the session is at its
+    /// [memory limits](AppendSessionOptions).
     ///
-    /// Batches are appended in the order in which calls to this return. Cancel safe: until this returns, nothing was
-    /// submitted.
+    /// Batches are appended in the order in which these calls return. A canceled call queues nothing.
+    ///
+    /// # Errors
+    /// [`Error::NotApplied`] if the session has failed.
     pub async fn submit(&self, batch: Batch) -> Result<Ticket, Error> {
         self.reserve(batch).await?.submit()
     }
 
-    /// Waits for a place in the session and leaves it to the caller when to submit. Cancel safe: a place is given back
-    /// when the future or the permit is dropped.
+    /// Waits for capacity for a batch, so that [`Permit::submit`] can queue it later without waiting. Cancel safe.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] with the reason, if the session has ended.
+    /// [`Error::NotApplied`] if the session has failed.
     pub async fn reserve(&self, batch: Batch) -> Result<Permit<'_>, Error> {
         let weight = u32::try_from(batch.encoded_len() + OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let weight = weight.min(self.bytes_max);
@@ -187,11 +188,11 @@ impl AppendSession {
         })
     }
 
-    /// Waits until every batch that was submitted before this call is acknowledged. Cancel safe.
+    /// Waits until all batches submitted so far are durable. Cancel safe.
     ///
     /// # Errors
-    /// The reason why the session ended, if it did before that. It [may have happened](Error::may_have_happened) if
-    /// any unacknowledged batch may have.
+    /// The session's error, if it fails first. [`Error::may_have_happened`] is true if any unacknowledged batch may
+    /// have been appended. The tickets report the individual outcomes.
     pub async fn flush(&self) -> Result<(), Error> {
         let target = self.inbox.lock().submitted;
         let mut progress = self.progress.clone();
@@ -214,12 +215,12 @@ impl AppendSession {
         }
     }
 
-    /// Waits until every batch is acknowledged, and ends the session.
+    /// Waits until all batches are durable, and ends the session. The stream stays open.
     ///
-    /// Cancel safety: like dropping the session, which sends what was submitted all the same.
+    /// The submitted batches are still sent if this call is canceled.
     ///
     /// # Errors
-    /// As for [`flush`](Self::flush); the tickets say what that means for each batch.
+    /// The same as for [`flush`](Self::flush).
     pub async fn close(self) -> Result<(), Error> {
         let Self {
             inbox, mut progress, ..
@@ -257,10 +258,10 @@ impl AppendSession {
 }
 
 impl Permit<'_> {
-    /// Submits the batch; the ticket resolves to its ack. Does not wait.
+    /// Queues the batch without waiting, and returns a ticket for its acknowledgement.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] with the reason, if the session has ended.
+    /// [`Error::NotApplied`] if the session has failed.
     pub fn submit(self) -> Result<Ticket, Error> {
         let (waiter, ticket) = Waiter::batch();
         self.session.send(&self.batch, waiter, self.held)?;

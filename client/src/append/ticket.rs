@@ -11,9 +11,9 @@ use super::AppendAck;
 use super::producer::RecordAck;
 use crate::error::Error;
 
-/// Resolves to the ack of one submitted batch; `Ok` means that it is durable.
+/// A future that resolves to `Ok` once a batch is durable.
 ///
-/// Cancel safe, and need not be awaited at all: dropping it gives up the answer and not the batch.
+/// Dropping the ticket does not cancel the append.
 #[derive(Debug)]
 #[must_use = "the batch is not known to be durable until its ticket resolves"]
 pub struct Ticket(oneshot::Receiver<Result<AppendAck, Error>>);

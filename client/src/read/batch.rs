@@ -14,10 +14,10 @@ use crate::error::Error;
 
 const RECORDS_TAG: u32 = 1;
 
-/// Records in order, with ascending sequence numbers.
+/// Records returned by a read, in order of their sequence numbers.
 ///
-/// Names, values and bodies are slices of the buffer that the batch was received in, about as large as the batch. A
-/// record that is kept keeps that buffer; copy what is kept for long.
+/// All headers and bodies share one buffer, so keeping one record keeps the whole batch in memory. Copy any data that
+/// you keep for long.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ReadBatch {
     records: Vec<SequencedRecord>,
@@ -80,48 +80,50 @@ impl ReadBatch {
         self
     }
 
-    /// The records.
+    /// Returns the records.
     pub fn records(&self) -> &[SequencedRecord] {
         &self.records
     }
 
-    /// The records, for keeps.
+    /// Consumes the batch and returns its records.
     pub fn into_records(self) -> Vec<SequencedRecord> {
         self.records
     }
 
-    /// Whether it has no records.
+    /// Returns whether the batch has no records.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Sum over the records.
+    /// Returns the total [metered size](crate::Record::metered_bytes) of the records.
     pub fn metered_bytes(&self) -> usize {
         self.metered_bytes
     }
 
-    /// The stream's tail, where the server says so: near the end.
+    /// Returns the stream's tail, if the server reported it. It does so near the end of the stream.
     pub fn tail(&self) -> Option<StreamPosition> {
         self.tail
     }
 
-    /// One past the last record, including any [skipped](crate::ReadOptions::skip_commands) one.
+    /// Returns the sequence number at which to continue reading: the one after the last record, including
+    /// [skipped](crate::ReadOptions::skip_commands) commands. `None` if the server sent no records.
     pub fn end_seq_num(&self) -> Option<SeqNum> {
         self.end
     }
 
-    /// The sequence number of the `close` command, if the batch has it or [skipped](crate::ReadOptions::skip_commands)
-    /// it. [`Command::of`](crate::Command::of) does not know that command, and fails on it.
+    /// Returns the sequence number of the `close` command, if the batch contains or
+    /// [skipped](crate::ReadOptions::skip_commands) it. [`Command::of`](crate::Command::of) returns an error for that
+    /// command.
     pub fn closed_at(&self) -> Option<SeqNum> {
         self.closed_at
     }
 
-    /// Whether there was nothing behind it when it was sent.
+    /// Returns whether the batch reached the stream's tail at the time it was sent.
     pub fn is_caught_up(&self) -> bool {
         self.tail
             .is_some_and(|tail| self.end_seq_num().is_none_or(|end| end >= tail.seq_num))

@@ -11,11 +11,12 @@ use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 pub use self::batch::ReadBatch;
 pub use self::session::ReadSession;
 
-/// Where a read starts and where it ends.
+/// The start and limits of a read.
 ///
-/// Without a limit a read session follows the stream until it is closed. With one, it ends at the limit, or when
-/// [`wait`](Self::wait) has passed without a record; without a wait, at the tail. If such a read starts at the
-/// tail, it fails with [`Error::PastTail`](crate::Error::PastTail).
+/// By default, a read session follows the stream until the stream is closed. With a limit ([`count`](Self::count),
+/// [`bytes`](Self::bytes) or [`until`](Self::until)), it ends at the limit or at the tail, whichever comes first, and
+/// fails with [`Error::PastTail`](crate::Error::PastTail) if it starts at the tail. Add [`wait`](Self::wait) to wait
+/// there for new records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadOptions {
     request: ReadRequest,
@@ -23,55 +24,55 @@ pub struct ReadOptions {
 }
 
 impl ReadOptions {
-    /// From this sequence number, or the first one after it that is still there.
+    /// Starts at this sequence number, or at the oldest remaining record if that one was trimmed or has expired.
     pub fn from_seq_num(seq_num: SeqNum) -> Self {
         Self::from(ReadStart::SeqNum(seq_num))
     }
 
-    /// From the first record with this timestamp or a later one.
+    /// Starts at the first record at or after this timestamp, normally in milliseconds since the Unix epoch.
     pub fn from_timestamp(timestamp: Timestamp) -> Self {
         Self::from(ReadStart::Timestamp(timestamp))
     }
 
-    /// From so many records before the tail; from the first one if there are fewer.
+    /// Starts this many records before the tail, or at the oldest record if there are fewer.
     pub fn from_tail_offset(records: u64) -> Self {
         Self::from(ReadStart::TailOffset(records))
     }
 
-    /// Only what is appended from now on.
+    /// Starts at the tail, to read only new records. A session looks up the tail when it is first polled.
     pub fn from_tail() -> Self {
         Self::from_tail_offset(0)
     }
 
-    /// A start beyond the tail becomes the tail, instead of an error.
+    /// Starts at the tail, instead of failing, if the requested start is beyond it.
     #[must_use]
     pub fn clamp(mut self) -> Self {
         self.request.clamp = true;
         self
     }
 
-    /// Ends after so many records; 0 reads nothing.
+    /// Reads at most this many records; 0 reads nothing.
     #[must_use]
     pub fn count(mut self, records: usize) -> Self {
         self.request.limits.count = Some(records);
         self
     }
 
-    /// Ends before the record that would exceed so many metered bytes.
+    /// Reads at most this many [metered bytes](crate::Record::metered_bytes), in whole records.
     #[must_use]
     pub fn bytes(mut self, metered_bytes: usize) -> Self {
         self.request.limits.bytes = Some(metered_bytes);
         self
     }
 
-    /// Ends before the first record with this timestamp or a later one.
+    /// Stops before the first record at or after this timestamp.
     #[must_use]
     pub fn until(mut self, timestamp: Timestamp) -> Self {
         self.request.limits.until = Some(timestamp);
         self
     }
 
-    /// How long to wait at the tail for the next record.
+    /// Waits this long at the tail, and ends the read if no new record arrives.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Self {
         self.request.wait = Some(wait);

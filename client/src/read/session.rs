@@ -30,34 +30,32 @@ use crate::transport::{ConnectionPermit, PoolKind};
 /// Time without any message after which a session counts as broken. The server sends a heartbeat three times in it.
 const SILENCE_MAX: Duration = Duration::from_secs(3 * HEARTBEAT_MAX.as_secs());
 
-/// A stream of [`ReadBatch`]es.
+/// An asynchronous stream of [`ReadBatch`]es that can follow new records. Created by [`Stream::read_session`].
 ///
-/// # Across breaks
+/// # Reconnection
 ///
-/// When the connection breaks, or the server dies, the session connects again, to any endpoint, and goes on behind the
-/// last record that it gave: none is missing and none comes twice. A session that starts at the tail, or relative to
-/// it, asks for the tail once and stays with that start. Sequence numbers ascend; they leave a gap only where records
-/// went, by trim or by age, before they were read.
+/// If the connection or the node fails, the session reconnects to any endpoint and resumes after the last record it
+/// returned, without losing or repeating any. A start relative to the tail is resolved only once. Sequence numbers have
+/// gaps only where records were trimmed, expired or [skipped](ReadOptions::skip_commands).
 ///
-/// # Caught up
+/// # Catching up
 ///
-/// A batch says by [`is_caught_up`](ReadBatch::is_caught_up) that nothing was behind it. If the session gets there
-/// without a record to say it with, it gives one empty batch that does. [`caught_up`](Self::caught_up) answers at any
-/// time. To wait for it, use [`catch_up`](Self::catch_up) or [`when_caught_up`](Self::when_caught_up).
+/// [`ReadBatch::is_caught_up`] marks a batch that reaches the tail. If the session reaches the tail without a record to
+/// return, it yields one empty batch with that mark. See also [`caught_up`](Self::caught_up),
+/// [`catch_up`](Self::catch_up) and [`when_caught_up`](Self::when_caught_up).
 ///
-/// # How it ends
+/// # Termination
 ///
-/// With `None` at a limit, or after the wait; with an error if the read was refused, or when nothing came for as long
-/// as the policy's [`patience`](crate::RetryPolicy::patience), and then with `None`. Whether it may have happened
-/// is no question here: reading changes nothing.
+/// The session ends as its [`ReadOptions`] specify, or at the tail of a [closed](Stream::close) stream, even if the
+/// `close` command was trimmed. It yields an error and then ends if the error is not retryable, or after retrying
+/// without progress for [`RetryPolicy::patience`](crate::RetryPolicy::patience).
 ///
-/// It also ends with `None` at the tail of a [closed](Stream::close) stream, even if the `close` command was trimmed.
-/// Without a limit or a wait, that is its only normal end.
+/// # Backpressure
 ///
-/// # Bounds
+/// The session buffers at most one [flow-control window](crate::Windows) and one batch. If you stop polling it, the
+/// server stops sending. Calling `next` is cancel safe.
 ///
-/// Nothing is read ahead but what flow control lets the server send: the stream window, and the batch in hand. A
-/// reader that stops taking stops the server. Cancel safe: a `next` that is dropped loses nothing.
+/// # Example
 ///
 /// ```
 /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -116,12 +114,13 @@ impl ReadSession {
         }
     }
 
-    /// Whether everything that was there, as far as the server said, has been given.
+    /// Returns whether the session has yielded all records up to the tail that the server last reported.
     pub fn caught_up(&self) -> bool {
         reached(&self.place).caught_up
     }
 
-    /// The session's batches until it is [caught up](Self::caught_up), or ends. Afterwards the session goes on.
+    /// Yields batches until the session is [caught up](Self::caught_up) or ends. You can keep using the session
+    /// afterwards.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -146,9 +145,9 @@ impl ReadSession {
         })
     }
 
-    /// Resolves to the tail when the session hands out the batch that catches up, or at once if it is caught up now.
+    /// Returns a future that resolves to the tail as soon as the session is [caught up](Self::caught_up).
     ///
-    /// The future reads nothing itself: keep taking batches, for example in another task.
+    /// The future does not read, so keep polling the session, for example in another task.
     ///
     /// # Errors
     /// [`Error::Closed`] if the session ends, fails or is dropped first.
@@ -163,13 +162,13 @@ impl ReadSession {
         }
     }
 
-    /// The tail, as the server last said it.
+    /// Returns the tail that the server last reported.
     pub fn tail(&self) -> Option<StreamPosition> {
         reached(&self.place).tail
     }
 
-    /// The sequence number behind the last record that was given, or that the session starts at; `None` while a start
-    /// by timestamp has not found its record.
+    /// Returns the sequence number at which the session continues. `None` until the start is known, which for a
+    /// timestamp can take until the first record.
     pub fn next_seq_num(&self) -> Option<SeqNum> {
         reached(&self.place).next
     }

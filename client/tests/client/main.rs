@@ -3,6 +3,7 @@
 mod append;
 mod bounds;
 mod endpoints;
+mod errors;
 mod fake;
 mod provider;
 mod read;

@@ -19,9 +19,15 @@ pub enum DriveError {
     Refused { status: u16, body: String },
     #[error("protocol violation by the endpoint: {0}")]
     Protocol(String),
-    /// As the client library put it.
-    #[error(transparent)]
-    Client(#[from] millrace_client::Error),
+    /// Has no `source`, which would only repeat the message.
+    #[error("{0}")]
+    Client(millrace_client::Error),
+}
+
+impl From<millrace_client::Error> for DriveError {
+    fn from(error: millrace_client::Error) -> Self {
+        Self::Client(error)
+    }
 }
 
 impl DriveError {
