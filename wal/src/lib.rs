@@ -10,7 +10,7 @@
 //! A *zone* in this crate is one store of the WAL: the only one, or one of several replica stores. It is no
 //! availability zone.
 //!
-//! - [`format`]: the bytes of a chunk. They are checked in full before anything is believed.
+//! - [`mod@format`]: the bytes of a chunk. They are checked in full before anything is believed.
 //! - [`zone`]: a create-only key space and its backends. [`conformance`] holds each of them to the same promises.
 //! - [`quorum`]: [`Wal`] over several zones. A chunk is *durable* when `quorum` zones answered `Created`, and
 //!   *acknowledgeable* when every slot before it in the epoch is durable too ([`AckPrefix`]).

@@ -1,4 +1,4 @@
-//! `millrace-sim`: the whole cluster in one thread. See [`run`].
+//! `millrace-sim`: the whole cluster in one thread. See [`mod@run`].
 
 mod ambient;
 mod backups;

@@ -1,4 +1,4 @@
-//! Decides whether an append is numbered now, or waits in the [queue](super::append_queue).
+//! Decides whether an append is numbered now, or waits in the `append_queue`.
 //!
 //! Chunks are acknowledged in order, so an append waits for all that was numbered before it. Whatever has to wait anyway
 //! should do so before it has a number, where others can pass it. The gate is closed

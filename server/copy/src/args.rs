@@ -1,5 +1,7 @@
 //! The command line of `millrace copy`.
 
+#![allow(rustdoc::bare_urls, reason = "doc comments here are also the help text")]
+
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! | Text | Function | If it cannot be written |
 //! |---|---|---|
-//! | A command's result | [`print`] | Waits for the reader. An error, unless the reader has left |
+//! | A command's result | [`print()`] | Waits for the reader. An error, unless the reader has left |
 //! | A result that is shown only once | [`print_secret`] | Waits for the reader. Always an error |
 //! | Logs, progress, errors | [`Log`], [`note`] | Queued, then dropped |
 //! | What a node says on standard output | [`announce`] | Queued, then dropped |

@@ -145,7 +145,7 @@ impl Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct State {
     pub cells: [[Cells; SLOTS]; EPOCHS],
-    /// The zone that was replaced; [`ZONES`] as long as none was.
+    /// The zone that was replaced; `ZONES` as long as none was.
     pub replaced: u8,
     pub current: u8,
     /// The current epoch's owner gave the channel back.

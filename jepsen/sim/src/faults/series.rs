@@ -63,7 +63,7 @@ pub enum Series {
     /// Streams move and channels are retired while nothing goes wrong. Without other faults, no client may get an error.
     Calm,
     /// Large appends compete for little room while streams move and nodes are drained. Then one port of a node may be cut
-    /// for long. See [`progress`](crate::progress).
+    /// for long. See [`progress`].
     Pressure,
     /// Workers and caches come, have faults, and go.
     Scaling,

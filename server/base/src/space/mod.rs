@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Freeing space takes space: chunks go only after a flush, and dead records in a shared object only after a compaction.
-//! So each kind of write leaves room for the more important ones ([`level`]). [`ballast`] is for a volume that another
+//! So each kind of write leaves room for the more important ones (`level`). `ballast` is for a volume that another
 //! program has filled. Stores without a size, such as buckets, limit nothing.
 //!
 //! A channel looks for a resent input before it checks for space, so it never reports a full disk for one that it

@@ -11,7 +11,7 @@
 //!   lie far apart, the channel names an earlier end and is asked again there.
 //! - A chunk falls into the same pieces for every reader of a stream. So readers that follow each other fetch each
 //!   piece once. All readers that lag do so after a takeover, when the new owner's memory is empty.
-//! - In a cluster, footers and pieces come through the [zone cache](zone). Only chunks of the log that the owner names
+//! - In a cluster, footers and pieces come through the zone cache (`zone`). Only chunks of the log that the owner names
 //!   are asked for, so whatever else a store or a cache holds is never served.
 
 mod zone;

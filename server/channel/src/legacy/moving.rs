@@ -8,7 +8,7 @@
 //! ```
 //!
 //! - The command has all that the new owner needs: the stream's newest records, which are in no segment or not even durable
-//!   yet, and what is known of its writers. See [`brought`](super::brought). Writers wait for no chunk, and for a flush only if more came
+//!   yet, and what is known of its writers. See `brought`. Writers wait for no chunk, and for a flush only if more came
 //!   during the last one than may go along.
 //! - Nothing of the stream is answered from the question until its outcome is known: the new owner may serve by then. Only
 //!   appends are acknowledged that were numbered before, when their chunk is durable: they are there wherever the stream is.

@@ -77,7 +77,7 @@ pub enum Effect {
 pub struct Leaving {
     /// As metadata know it.
     pub start: StreamletStart,
-    /// What is in no segment of it, and what is known of its writers: see [`brought`].
+    /// What is in no segment of it, and what is known of its writers: see `brought`.
     pub frames: Vec<u8>,
     /// Reads that wait for its next record.
     pub waiting: Vec<Read>,

@@ -5,9 +5,9 @@
 //!        ◄─ the cell's stores ──┘
 //! ```
 //!
-//! - A cache is no member and appears nowhere in the metadata. The leader keeps a [`table`] in memory, for one term.
+//! - A cache is no member and appears nowhere in the metadata. The leader keeps a `table` in memory, for one term.
 //! - Its calls pass the same guard as those of members: the cluster's name, and a certificate of its authority.
-//! - It is named to nodes only while its [`stores`] have the markers that the metadata record.
+//! - It is named to nodes only while its `stores` have the markers that the metadata record.
 //!
 //! This file is the members' side. [`dedicated`] is the cache's.
 

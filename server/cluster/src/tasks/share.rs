@@ -1,6 +1,6 @@
 //! Divides background work among the nodes.
 //!
-//! Each task is divided among the live nodes that run it and are able to: see [`runs`] and [`Task::needs_channel`].
+//! Each task is divided among the live nodes that run it and are able to: see `runs` and [`Task::needs_channel`].
 //!
 //! Nodes may disagree for a moment, because one has heard of a third node and another has not. Then some work is done
 //! twice or a little later, and nothing worse happens.

@@ -1,8 +1,8 @@
 //! The S2 v1 API over HTTP: translates requests into calls of the service, and its answers back.
 //!
-//! [`durable`] serves the Durable Streams protocol.
-//! The rest of `/v1/…` is as in S2. Handlers take a [`Call`] first: it refuses requests without a valid token, where one is needed.
-//! It gives them the memory for a body only after [`Call::authorize`].
+//! `durable` serves the Durable Streams protocol.
+//! The rest of `/v1/…` is as in S2. Handlers take a `Call` first: it refuses requests without a valid token, where one is needed.
+//! It gives them the memory for a body only after `Call::authorize`.
 //!
 //! Every refusal carries the API's error body, also that of a malformed request.
 //!

@@ -1,7 +1,7 @@
 //! A read session: events are written as they come, until the client leaves or the session ends.
 //!
 //! At the tail the session passes on replies that are encoded once for all followers: see
-//! [`crate::operations::fan_out`].
+//! `crate::operations::fan_out`.
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -5,11 +5,11 @@
 //!  (rendezvous order)    keeps it, fetches once for all    if it is in the zone
 //! ```
 //!
-//! - All nodes agree which of them looks after a [block](rendezvous) of pages. The others ask it and keep what it gives
+//! - All nodes agree which of them looks after a block of pages (`rendezvous`). The others ask it and keep what it gives
 //!   them.
 //! - Where the zone has dedicated caches, only they look after pages, so nodes that come and go move none.
-//! - Footers and pieces of [chunks] go the same way.
-//! - Only bytes are believed. "Absent" is asked of the store, and a cache that was wrong about it is [left out](trust).
+//! - Footers and pieces of `chunks` go the same way.
+//! - Only bytes are believed. "Absent" is asked of the store, and a cache that was wrong about it is left out (`trust`).
 //! - A node that is busy or does not answer is passed over. If nobody answers, this node reads the store itself. It
 //!   waits at most a few seconds for another node, and only a moment for a silent one. A node that is alone in its
 //!   availability zone reads the store at once.
