@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-nextest
+          tool: cargo-nextest,cargo-deny@0.19.0
       - uses: actions/cache@v4
         with:
           path: ~/.cache/millrace/rocksdb-*-dev

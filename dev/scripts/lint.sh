@@ -5,6 +5,7 @@
 #   shell                    ShellCheck
 #   TypeScript, JavaScript   Biome; tsc --strict, except on tests (dev/tsconfig.json for browsers, dev/tsconfig.node.json)
 #   CSS                      Biome
+#   Cargo.lock               cargo deny, for licenses
 #
 # ruff and mypy are installed from PyPI into the cache on first use; Biome and tsc by dev/scripts/node.sh.
 # All linters run even if one fails.
@@ -85,6 +86,7 @@ while IFS= read -r -d '' file; do
 done < <(git ls-files -z)
 
 failed=()
+dev/scripts/deny.sh licenses || failed+=("cargo deny")
 if [ ${#python[@]} -gt 0 ]; then
   install_tools
   "$venv/bin/python" -m ruff check --no-cache --config dev/ruff.toml "${python[@]}" || failed+=("ruff check")
