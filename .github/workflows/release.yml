@@ -1,6 +1,6 @@
 # Publishes a release when a tag vX.Y.Z is pushed. X.Y.Z must be the version in Cargo.toml.
 #
-#   GitHub release   the packages for x86-64 and ARM64 and the chart, with checksums
+#   GitHub release   the packages and debug symbols for x86-64 and ARM64, and the chart, with checksums
 #   ghcr.io          the image as OWNER/REPOSITORY, and the chart as OWNER/charts/millrace
 #   PyPI             the wheels; register this workflow there as a trusted publisher, with the environment `pypi`
 #   npm              the npm package; likewise, with the environment `npm`. Its first version must be published by hand
@@ -57,7 +57,7 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: program-${{ runner.arch }}
-          path: /target/release/stripped/millrace
+          path: /target/release/stripped
           if-no-files-found: error
 
   build:
@@ -88,6 +88,15 @@ jobs:
           pattern: program-*
       - run: chmod +x program-*/millrace
       - run: make dist PROGRAM=program-X64/millrace:program-ARM64/millrace
+      - name: Package the debug symbols
+        # In archives, because debuggers and backtraces look for the name millrace.debug beside the program.
+        working-directory: dist
+        env:
+          NAME: millrace-${{ steps.version.outputs.version }}-debug-symbols
+        run: |
+          tar -cJf "$NAME-x86_64.tar.xz" -C ../program-X64 millrace.debug
+          tar -cJf "$NAME-aarch64.tar.xz" -C ../program-ARM64 millrace.debug
+          sha256sum "$NAME"-* >> SHA256SUMS
       - name: Check that the libraries of Ubuntu 22.04 are enough
         run: ls dist/*-manylinux_2_3[45]_{x86_64,aarch64}.whl
       - uses: actions/upload-artifact@v4
@@ -116,6 +125,13 @@ jobs:
         with:
           node-version: 20
       - run: sudo NODE="$(command -v node)" dev/scripts/dist/check.sh dist npm
+      - name: Install the Debian package on the runner
+        run: |
+          sudo apt-get install --yes ./dist/millrace_*_"$(dpkg --print-architecture)".deb
+          timeout 60 sh -c 'until millrace create installed --create-stream-on-append; do sleep 1; done'
+          echo first | millrace append installed/events
+          sudo systemctl restart millrace
+          timeout 60 sh -c 'until millrace read installed/events | grep -x first; do sleep 1; done'
 
   github:
     if: github.event_name == 'push'
