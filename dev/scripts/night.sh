@@ -6,13 +6,18 @@
 # DIR has the programs that were tried, so that a failure can be repeated after others were built:
 #
 #   failed          a line for each failure, which repeats it; empty if there was none
+#   faults          how often each live fault was injected, by turn
 #   sim-N.log       what the runs of such a turn have printed
 #   live-N/         logs, histories and data of such a turn
 #
+# Live clusters alternate between a directory and an S3 server, with and without Express, because some faults need each.
+# To repeat a failure on S3, start a server with s3-server.sh. Faults that no passing turn could inject are listed.
 # Ends with status 1 if something failed. An interrupt ends the night early.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source dev/scripts/env.sh
+source dev/scripts/s3-scratch.sh
+unset MILLRACE_JEPSEN_STORE
 
 hours=${1:?"HOURS is missing"}
 dir=${2:-$MILLRACE_CACHE/night/$(date +%Y-%m-%dT%H%M%S)}
@@ -22,14 +27,17 @@ minutes_max=10
 # Streams move while everything else happens, and nodes flush within a round.
 live=(--moves -- --flush-interval 500ms --flush-bytes 1MiB --reader-grace 500ms --housekeeping-interval 1s)
 
+[ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults
 mkdir -p "$dir"
 cp "$CARGO_TARGET_DIR"/checks/{millrace,millrace-jepsen,millrace-sim} "$dir/"
 : >"$dir/failed"
+: >"$dir/faults"
 began=$(date +%s)
 end=$(awk -v began="$began" -v hours="$hours" 'BEGIN { printf "%d", began + hours * 3600 }')
 # A million seeds for each second: no two nights have one in common.
 seed=$((began * 1000000))
 runs=0 rounds=0 interrupted=
+trap s3_end EXIT
 trap 'interrupted=1' INT TERM
 
 left() { [ -z "$interrupted" ] && [ "$(date +%s)" -lt "$end" ]; }
@@ -53,15 +61,26 @@ for ((turn = 1; ; turn++)); do
   kept=$dir/live-$turn
   minutes=$(((end - $(date +%s)) / 60 + 1))
   minutes=$((minutes > minutes_max ? minutes_max : minutes))
-  if "$dir/millrace-jepsen" live --minutes "$minutes" --dir "$kept" "${live[@]}" >"$kept.log" 2>&1; then
+  case $((turn % 4)) in
+    1) s3_begin; stores=(--store "$MILLRACE_TEST_S3_URL" --zones stores) ;;
+    2) stores=(--zones disks) ;;
+    3) s3_begin; stores=(--store "$MILLRACE_TEST_S3_URL") ;;
+    0) stores=() ;;
+  esac
+  if "$dir/millrace-jepsen" live --minutes "$minutes" --dir "$kept" "${stores[@]}" "${live[@]}" >"$kept.log" 2>&1; then
+    sed -n '/^fault  *installed/,/^$/p' "$kept.log" >>"$dir/faults"
     # The directory is gone already.
     rm -f "$kept.log"
   elif [ -z "$interrupted" ]; then
-    echo "$dir/millrace-jepsen live --minutes $minutes --seed $(grep -om1 'seed [0-9]*' "$kept.log" | cut -d ' ' -f 2) ${live[*]}" >>"$dir/failed"
+    echo "$dir/millrace-jepsen live --minutes $minutes --seed $(grep -om1 'seed [0-9]*' "$kept.log" | cut -d ' ' -f 2) ${stores[*]@Q} ${live[*]}" >>"$dir/failed"
   fi
+  s3_end
   rounds=$((rounds + 1))
   tell
 done
 tell
+# `make upgrade` covers the fault `release`.
+awk '$2 ~ /^[0-9]+$/ && $1 != "release" { count[$1] += $2 }
+  END { if (!NR) print "skipped: all live faults"; for (name in count) if (!count[name]) print "skipped: the fault " name }' "$dir/faults"
 cat "$dir/failed"
 [ ! -s "$dir/failed" ]
