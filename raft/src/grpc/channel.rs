@@ -1,5 +1,6 @@
 //! One connection to a peer: made when it is needed, and again after it was lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -34,6 +35,9 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 
+/// Peers that never return would otherwise stay in [`Shared::logged_failures`] forever.
+const LOGGED_FAILURES_MAX: usize = 1024;
+
 /// Why a request has no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Lost {
@@ -57,6 +61,8 @@ pub struct Shared {
     pub tls: Option<Tls>,
     /// Runs the connections, whichever task asked for them.
     pub runtime: GroupRuntime,
+    /// The last logged connection failure of each peer. All channels to a peer fail together, and one line is enough.
+    pub logged_failures: parking_lot::Mutex<BTreeMap<String, String>>,
 }
 
 /// A peer as a tonic client sees it. Clones share the connection. Every request gets headers that name its sender. Only
@@ -83,8 +89,6 @@ struct Link {
     /// The attempt under way. If its caller gives up, later callers wait for it until this time, and then begin another.
     attempt: Option<(Attempt, Instant)>,
     pause: Duration,
-    /// The last failure that was logged, so that it is not logged again.
-    said: Option<String>,
 }
 
 impl std::fmt::Debug for Channel {
@@ -103,6 +107,11 @@ impl Channel {
         Self {
             inner: Arc::new(inner),
         }
+    }
+
+    /// For a caller that gives up on [`Self::ready`] before the attempt has failed.
+    pub(super) fn log_failure(&self, why: &str) {
+        self.inner.log_failure(why);
     }
 
     /// Connects if there is no connection. Afterwards a request is sent without waiting.
@@ -126,8 +135,9 @@ impl Inner {
         }
         match self.attempt(&mut link).await {
             Ok(sender) => {
-                if link.said.take().is_some() {
-                    tracing::info!(peer = %self.signer, "reconnected to a peer");
+                let peer = self.signer.to_string();
+                if self.shared.logged_failures.lock().remove(&peer).is_some() {
+                    tracing::info!(%peer, "reconnected to a peer");
                 }
                 link.failed = None;
                 link.pause = Duration::ZERO;
@@ -135,14 +145,25 @@ impl Inner {
                 Ok(sender)
             }
             Err(why) => {
-                if link.said.as_ref() != Some(&why) {
-                    tracing::warn!(peer = %self.signer, why, "failed to connect to a peer");
-                    link.said = Some(why.clone());
-                }
+                self.log_failure(&why);
                 let lost = Lost::not_sent(why);
                 link.failed = Some((lost.clone(), Instant::now() + link.pause));
                 Err(lost)
             }
+        }
+    }
+
+    fn log_failure(&self, why: &str) {
+        // An operator's call reports the failure itself, and the console makes one at every refresh.
+        if matches!(self.signer, Signer::Operator { .. }) {
+            return;
+        }
+        let mut logged = self.shared.logged_failures.lock();
+        if logged.len() >= LOGGED_FAILURES_MAX {
+            logged.clear();
+        }
+        if logged.insert(self.signer.to_string(), why.to_owned()).as_deref() != Some(why) {
+            tracing::warn!(peer = %self.signer, why, "failed to connect to a peer");
         }
     }
 

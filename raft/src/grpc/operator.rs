@@ -25,6 +25,7 @@ impl OperatorTransport {
             connect: Box::new(connect),
             tls,
             runtime,
+            logged_failures: Default::default(),
         };
         Self {
             shared: Arc::new(shared),

@@ -64,6 +64,7 @@ impl GrpcTransport {
             connect: Box::new(connect),
             tls,
             runtime,
+            logged_failures: Default::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -122,7 +123,11 @@ impl Transport for GrpcTransport {
         match tokio::time::timeout_at(deadline, channel.ready()).await {
             Ok(Ok(())) => {}
             Ok(Err(lost)) => return Err(TransportError::Unreachable(lost.to_string())),
-            Err(_) => return Err(TransportError::Unreachable("connection timed out".into())),
+            Err(_) => {
+                let why = "connection timed out";
+                channel.log_failure(why);
+                return Err(TransportError::Unreachable(why.into()));
+            }
         }
         let request = pb::CallRequest {
             call: u32::from(call as u8),

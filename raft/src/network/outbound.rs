@@ -50,6 +50,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             blocking: self.blocking,
             followed: self.followed.clone(),
             transfers: self.transfers.clone(),
+            is_failing: false,
         }
     }
 }
@@ -63,6 +64,8 @@ pub struct Link {
     blocking: Blocking,
     followed: Followed,
     transfers: Transfers,
+    /// A failure was logged, and no call has succeeded since.
+    is_failing: bool,
 }
 
 impl Link {
@@ -73,7 +76,7 @@ impl Link {
     }
 
     async fn call<T>(
-        &self,
+        &mut self,
         call: Call,
         request: Vec<u8>,
         option: &RPCOption,
@@ -83,7 +86,22 @@ impl Link {
             .transport
             .call(&self.peer(), call, request, option.hard_ttl())
             .await;
-        decode(&answer.map_err(not_sent)?).map_err(not_understood)
+        let answer = answer.map_err(|error| {
+            // The transport logs a failure to connect.
+            if !matches!(error, TransportError::Unreachable(_)) {
+                self.log_failure(&error);
+            }
+            not_sent(error)
+        })?;
+        let answer = decode(&answer).inspect_err(|error| self.log_failure(error));
+        self.is_failing = answer.is_err();
+        answer.map_err(not_understood)
+    }
+
+    fn log_failure(&mut self, error: &dyn std::fmt::Display) {
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!(node = %self.first.node, %error, "a Raft request to a peer failed");
+        }
     }
 }
 
@@ -130,6 +148,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         // Without a previous entry nothing can conflict, and the core relies on that.
         if request.prev_log_id.is_none() && answer.is_conflict() {
             let error = AnyError::error("log conflict reported without a previous entry");
+            self.log_failure(&error);
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         Ok(answer)

@@ -49,6 +49,8 @@ use crate::lease::Lease;
 
 /// Requests taken from the queue before chunks are looked at again.
 const REQUESTS_PER_TURN: usize = 256;
+/// While a replica store is down, every chunk is retried. The metrics count all retries.
+const RETRY_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How often idle streams and writers are looked for: as often as a stream may be idle, within these bounds.
 const IDLE_LOOKS_MIN: Duration = Duration::from_millis(500);
 const IDLE_LOOKS_MAX: Duration = Duration::from_secs(5);
@@ -213,6 +215,7 @@ impl ChannelTask {
         let mut alarm = pin!(sleep_until(idle_at));
         let mut stopped = rare(Box::pin(self.stop.clone().cancelled_owned()));
         let mut now = Instant::now();
+        let mut log_retry_at = now;
         loop {
             let deadline = self.deadline(idle_at, now);
             if deadline != alarm.deadline() {
@@ -243,8 +246,11 @@ impl ChannelTask {
                 }
                 Event::Written(WriteEvent::Retrying { slot, error, since }) => {
                     self.stats.chunk_retried();
-                    tracing::warn!(channel = %self.id, epoch = %self.epoch, %slot, %error, waiting = ?since,
-                        "failed to write a chunk; retrying the same chunk");
+                    if now >= log_retry_at {
+                        log_retry_at = now + RETRY_LOG_INTERVAL;
+                        tracing::warn!(channel = %self.id, epoch = %self.epoch, %slot, %error, waiting = ?since,
+                            "failed to write a chunk; retrying the same chunk");
+                    }
                     if self.stuck_after.is_some_and(|bound| since > bound) {
                         return self.end(Ended::Stuck).await;
                     }

@@ -29,6 +29,15 @@ const SAID_AT_EVERY_STOP: [&str; 3] = [
     "openraft::core::sm::handle",
 ];
 
+/// Modules of openraft that warn at every failed request to a peer. Our transport logs an outage once, so these warnings
+/// are shown only with the level `debug`.
+const WARN_AT_EVERY_ATTEMPT: [&str; 4] = [
+    "openraft::core::heartbeat::worker",
+    "openraft::core::raft_core",
+    "openraft::engine::handler::replication_handler",
+    "openraft::replication",
+];
+
 /// Sets up logging to `writer` for the whole process. `filter` in the syntax of `tracing`'s environment filter, checked
 /// by [`log_filter`]. With `traces`, the spans of background work are exported whatever the filter says; otherwise they
 /// are disabled.
@@ -61,7 +70,9 @@ where
         LogFormat::Json => lines.json().map_event_format(Escaped::json).boxed(),
     };
     let is_logged = filter_fn(move |line| {
-        !is_work(line) && !may_quote_url(line) && (all || !is_said_at_every_stop(line))
+        !is_work(line)
+            && !may_quote_url(line)
+            && (all || !(is_said_at_every_stop(line) || is_failed_attempt(line)))
     });
     let mut layers: Vec<Box<dyn Layer<Registry> + Send + Sync>> =
         vec![Box::new(lines.with_filter(is_logged))];
@@ -79,6 +90,10 @@ fn may_quote_url(line: &Metadata<'_>) -> bool {
 fn is_said_at_every_stop(line: &Metadata<'_>) -> bool {
     let mut modules = SAID_AT_EVERY_STOP.iter();
     *line.level() == Level::ERROR && modules.any(|module| line.target().starts_with(module))
+}
+
+fn is_failed_attempt(line: &Metadata<'_>) -> bool {
+    *line.level() == Level::WARN && WARN_AT_EVERY_ATTEMPT.contains(&line.target())
 }
 
 #[cfg(test)]
