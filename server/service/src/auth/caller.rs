@@ -86,7 +86,7 @@ impl Caller {
     /// Refuses a caller whose token was revoked or has expired since the request began, or who needs one by now.
     pub fn check(&self) -> Result<(), ServiceError> {
         match &self.0 {
-            Some(known) => known.tokens.check(&known.token.secret_hash, known.found_at),
+            Some(known) => known.tokens.check(&known.token, known.found_at),
             None => self.1.as_ref().map_or(Ok(()), Guest::check),
         }
     }
@@ -231,7 +231,7 @@ impl Caller {
     pub fn ending(&self) -> Ending {
         match &self.0 {
             None => self.1.as_ref().map_or_else(Ending::never, Guest::ending),
-            Some(known) => known.tokens.ending(known.token.secret_hash),
+            Some(known) => known.tokens.ending(&known.token),
         }
     }
 

@@ -146,7 +146,7 @@ pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenEr
         secret
     };
     if retry(|| install(meta, &secret, true)).await? {
-        tracing::info!(file = %path.display(), "wrote the initial root access token");
+        tracing::info!(file = %path.display(), "wrote the initial root access token; if you cannot read the file, as in a container, run `millrace token issue admin` there with the node's user and --config or --data-dir");
         return Ok(());
     }
     // Another node has made it.

@@ -10,6 +10,9 @@ use sha2::{Digest, Sha256};
 
 /// Tells people, and programs that look for leaked secrets, what it is.
 const PREFIX: &str = "millrace_";
+/// The two bytes before the 48-bit expiry at the end of a secret.
+const EXPIRY_MARK: u64 = 0xe7a1 << 48;
+const EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 /// Of a secret that somebody else made up.
 const LEN_MIN: usize = 32;
 const LEN_MAX: usize = 1024;
@@ -21,9 +24,25 @@ pub struct Secret(String);
 impl Secret {
     /// 32 random bytes.
     pub fn random(env: &Env) -> Self {
-        let halves = [env.random_u128(), env.random_u128()];
+        Self::encode([env.random_u128(), env.random_u128()])
+    }
+
+    /// 24 random bytes and the expiry, so that a token is still known to have expired once its record is deleted.
+    pub fn expiring(env: &Env, expires_ms: u64) -> Self {
+        let expiry = EXPIRY_MARK | expires_ms.min(EXPIRY_MS_MAX);
+        Self::encode([env.random_u128(), (env.random_u128() << 64) | u128::from(expiry)])
+    }
+
+    fn encode(halves: [u128; 2]) -> Self {
         let bytes = halves.map(u128::to_be_bytes).concat();
         Self(PREFIX.to_owned() + &BASE64_URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// The expiry that the text claims. Anyone can forge it, so it only selects the message of a refusal.
+    pub(super) fn claimed_expiry_ms(&self) -> Option<u64> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(self.0.strip_prefix(PREFIX)?).ok()?;
+        let expiry = u64::from_be_bytes(bytes.get(24..)?.try_into().ok()?) ^ EXPIRY_MARK;
+        (expiry <= EXPIRY_MS_MAX).then_some(expiry)
     }
 
     /// One that an operator has made. The error says what is wrong with it, and nothing of it.

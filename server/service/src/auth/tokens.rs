@@ -68,6 +68,7 @@ struct InUse {
     over: CancellationToken,
     /// Set before `over` is cancelled.
     why: OnceLock<ServiceError>,
+    expires_ms: Option<u64>,
 }
 
 /// A caller who was admitted while authentication was off, until it is turned on.
@@ -128,7 +129,13 @@ impl Tokens {
         }
         let secret = Secret::of_request(headers).ok_or_else(missing)?;
         let hash = secret.hash();
-        self.identify(|| self.find(&hash), unknown).await
+        // The secrets that earlier releases issued do not contain their expiry.
+        let stored_expiry = || {
+            let token = self.meta.state().access_token_like(&hash).ok()??;
+            expires_ms(&token).filter(|_| token.secret_hash.ct_eq(&hash).into())
+        };
+        let refusal = || self.refusal(secret.claimed_expiry_ms().or_else(stored_expiry));
+        self.identify(|| self.find(&hash), refusal).await
     }
 
     pub(super) async fn link_holder(self: &Arc<Self>, link: &Link) -> Result<Caller, ServiceError> {
@@ -140,14 +147,22 @@ impl Tokens {
             let token = self.unexpired(self.meta.state().at_once(|state| state.access_token(id)))?;
             Ok(token.filter(|token| link.is_signed_by(Some(token))))
         };
-        self.identify(signer, link::invalid).await
+        // A link often expires together with its token.
+        let refusal = || {
+            if link.expires_at_ms <= now_ms(&self.env, &self.clock) {
+                link::expired()
+            } else {
+                link::invalid()
+            }
+        };
+        self.identify(signer, refusal).await
     }
 
     /// The caller whose token `find` returns. Asks the leader before it fails with `unknown`.
     async fn identify(
         self: &Arc<Self>,
         find: impl Fn() -> Result<Option<AccessTokenRecord>, ServiceError>,
-        unknown: fn() -> ServiceError,
+        unknown: impl FnOnce() -> ServiceError,
     ) -> Result<Caller, ServiceError> {
         if self.is_current()
             && let Some(token) = find()?
@@ -168,14 +183,27 @@ impl Tokens {
     }
 
     /// Refuses a token that was valid at `found_at`, and may not be any more.
-    pub(super) fn check(&self, hash: &[u8; 32], found_at: Duration) -> Result<(), ServiceError> {
+    pub(super) fn check(&self, token: &AccessTokenRecord, found_at: Duration) -> Result<(), ServiceError> {
         if self.now().saturating_sub(found_at) < FRESH {
             return Ok(());
         }
         if !self.is_current() {
             return Err(self.cut_off());
         }
-        self.find(hash)?.map(drop).ok_or_else(unknown)
+        let found = self.find(&token.secret_hash)?;
+        found.map(drop).ok_or_else(|| self.refusal(expires_ms(token)))
+    }
+
+    /// The error for a token that is not valid.
+    fn refusal(&self, expires_ms: Option<u64>) -> ServiceError {
+        if expires_ms.is_some_and(|at| at <= now_ms(&self.env, &self.clock)) {
+            ServiceError::new(
+                ErrorCode::Authn,
+                "the access token has expired; request a new one",
+            )
+        } else {
+            unknown()
+        }
     }
 
     /// The token with this secret, if it is valid.
@@ -258,7 +286,7 @@ impl Tokens {
             };
             let over = match self.find(hash) {
                 _ if !is_current => Some(self.cut_off()),
-                Ok(None) => Some(unknown()),
+                Ok(None) => Some(self.refusal(in_use.expires_ms)),
                 // An error of the disk ends the node, not the session.
                 Ok(Some(_)) | Err(_) => None,
             };
@@ -271,14 +299,15 @@ impl Tokens {
     }
 
     /// Resolves when the token is not valid any more.
-    pub(super) fn ending(&self, hash: [u8; 32]) -> Ending {
+    pub(super) fn ending(&self, token: &AccessTokenRecord) -> Ending {
         let new = || {
             Arc::new(InUse {
                 over: CancellationToken::new(),
                 why: OnceLock::new(),
+                expires_ms: expires_ms(token),
             })
         };
-        let in_use = match self.in_use.lock().entry(hash) {
+        let in_use = match self.in_use.lock().entry(token.secret_hash) {
             Entry::Occupied(mut entry) => entry.get().upgrade().unwrap_or_else(|| {
                 let in_use = new();
                 entry.insert(Arc::downgrade(&in_use));
@@ -349,6 +378,10 @@ pub fn now_ms(env: &Env, clock: &CellClock) -> u64 {
     }
 }
 
+fn expires_ms(token: &AccessTokenRecord) -> Option<u64> {
+    token.expires_at.as_ref().map(|expiry| expiry.ms())
+}
+
 fn nanos(at: Duration) -> u64 {
     u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -360,7 +393,7 @@ pub fn missing() -> ServiceError {
     )
 }
 
-/// The same for tokens that never were, were revoked or have expired.
+/// The same for tokens that never existed and those that were revoked.
 fn unknown() -> ServiceError {
     ServiceError::new(ErrorCode::Authn, "invalid access token")
 }

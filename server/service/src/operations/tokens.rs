@@ -35,7 +35,10 @@ impl Frontend {
         // The commands below delete expired tokens, which takes a time that every trusted clock has passed.
         let now_ms = self.clock.time_for_age(0).unwrap_or(0);
         let (issuers, quotas) = self.token_quotas(token.issuers, now_ms).await?;
-        let secret = Secret::random(&self.env);
+        let secret = match &token.expires_at {
+            Some(expiry) => Secret::expiring(&self.env, expiry.ms()),
+            None => Secret::random(&self.env),
+        };
         let token = AccessTokenRecord {
             id: token.id,
             secret_hash: secret.hash(),

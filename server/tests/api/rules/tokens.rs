@@ -328,12 +328,16 @@ async fn an_expired_token_ends_its_sessions_and_is_gone() {
             user.follow("").await.map(|follower| (id, user, follower))
         })
         .await;
-        follower.failure().await.refused("authn");
-        user.refuses(ListBasins(List::default()), "authn").await;
+        let in_session = follower.failure().await.refused("authn");
+        let while_stored = user.refuses(ListBasins(List::default()), "authn").await;
         assert_eq!(find(&root, &id).await, Value::Null);
         root.refuses(RevokeToken(id.clone()), "access_token_not_found")
             .await;
         root.issue(token(&id, json!({}))).await;
+        let once_deleted = user.refuses(ListBasins(List::default()), "authn").await;
+        for message in [in_session, while_stored, once_deleted] {
+            assert!(message.contains("access token has expired"), "{message}");
+        }
     })
     .await;
 }
