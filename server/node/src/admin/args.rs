@@ -99,7 +99,8 @@ pub enum ClusterCommand {
     Moves,
     /// Add a node to the cluster and wait until it has caught up
     ///
-    /// Start the node first, with an empty data directory and without --peers. It joins as a non-voting
+    /// Start the node first, with the cluster's settings, an unused --node-id and an empty data directory.
+    /// The command waits until --timeout for it to become reachable. It joins as a non-voting
     /// member that replicates the log, owns channels and serves all requests. If interrupted, run the same
     /// command again to resume. Never reuse the ID of a node whose disk was lost.
     Add {

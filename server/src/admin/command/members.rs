@@ -1,10 +1,7 @@
 //! The commands that change the members of the cluster, and its leader.
 
-use std::time::Duration;
-
 use anyhow::bail;
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::drain::lives;
 use super::status::{ask_member, doubt};
@@ -17,8 +14,6 @@ use crate::admin::verdict::too_few_without;
 
 /// A member that lacks no more entries than this has caught up, because others go on writing meanwhile.
 const CAUGHT_UP_LAG_MAX: u64 = 100;
-/// A node that is to be added has so long to answer the leader. It may be starting.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
 impl Session {
     pub(super) async fn add(&mut self, node: u64, address: &str, promote: bool) -> anyhow::Result<bool> {
@@ -63,13 +58,12 @@ impl Session {
         Ok(true)
     }
 
-    /// Repeats the request to the leader as others are, but not for ever if nobody is at the address.
+    /// Retries until the deadline, because the node may be starting and DNS may have cached that its name is missing.
     async fn make_member(&mut self, node: u64, address: &str) -> anyhow::Result<()> {
         let request = pb::AddRequest {
             node,
             address: address.to_owned(),
         };
-        let mut silent_since: Option<Instant> = None;
         loop {
             let seen = self.led().await?;
             let request = request.clone();
@@ -77,18 +71,13 @@ impl Session {
                 .client
                 .ask(seen.address(), async |mut admin| admin.add(request).await);
             let Err(status) = asked.await else { return Ok(()) };
-            let why = self.client.why(&status);
+            let mut why = self.client.why(&status);
             if !again(&status) {
                 bail!("adding node {node}: {why}");
             }
-            silent_since = if leader_cannot_reach(&status, node, address) {
-                silent_since.or_else(|| Some(Instant::now()))
-            } else {
-                None
-            };
-            if silent_since.is_some_and(|since| since.elapsed() >= ANSWERS_WITHIN) {
-                bail!(
-                    "{why}. Check that node {node} is running and that {address} is its cluster address \
+            if leader_cannot_reach(&status, node, address) {
+                why += &format!(
+                    ". Check that node {node} is running and that {address} is its cluster address \
                      (--cluster-addr), not its HTTP API address"
                 );
             }

@@ -172,7 +172,7 @@ impl Session {
         }
         if !seen.node(node).is_some_and(|known| known.member) {
             bail!(
-                "node {node} is not a member of the cluster; start it and run `millrace cluster add` first"
+                "node {node} is not a member of the cluster; start it and run `millrace cluster add {node} HOST:PORT` first"
             );
         }
         self.member(seen, node)
