@@ -16,8 +16,9 @@ use prost_reflect::{
 
 /// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
 /// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 34] = [
+const HINTS: [&str; 35] = [
     "/millrace.peer.v1.Peer/Announce",
+    "millrace.admin.v1.BackupCreated.13",
     "millrace.admin.v1.CompareStateRequest.1",
     "millrace.admin.v1.DescribeResponse.30",
     "millrace.admin.v1.DescribeResponse.50",

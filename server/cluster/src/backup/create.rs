@@ -43,6 +43,8 @@ pub struct Created {
     pub took: Duration,
     /// A damaged file that only earlier backups need.
     pub unrepaired: Option<FileKey>,
+    /// Why the target may not keep the backup.
+    pub warning: Option<String>,
 }
 
 pub(super) struct Creation<'a> {
@@ -95,6 +97,7 @@ impl Creation<'_> {
             row_bytes_written: content.row_bytes_written,
             rounds: content.rounds,
             took: began.elapsed(),
+            warning: None,
             unrepaired: draft.unrepaired(),
         })
     }

@@ -23,6 +23,7 @@ pub mod restore;
 mod runner;
 mod schedule;
 mod target;
+mod temporary;
 pub mod verify;
 
 pub use self::create::Created;

@@ -26,6 +26,7 @@ use super::create::{Creation, unless_canceled};
 use super::handle::{Order, Stats};
 use super::known_target::KnownTarget;
 use super::prune::{PruneOptions, prune, release_unfinished};
+use super::target::{check_permanent, directory, unusable};
 use super::{BackupError, Created, Orders, OwnPlaces, Progress, Schedule};
 use crate::holds::Holds;
 use crate::tasks::cell::Cell;
@@ -243,7 +244,7 @@ impl Runner {
             Ok(pruned) if pruned.removed.is_empty() => {}
             Ok(pruned) => tracing::info!(backups = pruned.removed.len(), "pruned old backups"),
             Err(BackupError::Archive(ArchiveError::Store(error @ StoreError::Denied(_)))) => {
-                tracing::warn!(%error, "not allowed to delete old backups; run `millrace backup prune` with other credentials");
+                tracing::warn!(%error, "not allowed to delete old backups; run `millrace backup prune --from URL --keep DURATION` with other credentials");
             }
             Err(error) => return Err(error),
         }
@@ -273,13 +274,8 @@ impl Runner {
         // A directory may be on a network file system that hangs.
         let opened = self.env.blocking.run(move || {
             Ok(own.check(&target).and_then(|()| {
-                let opened = stores
-                    .open_backup(&target, Use::Together)
-                    .map(|store| (own, store));
-                opened.map_err(|error| BackupError::Target {
-                    url: redacted(&target),
-                    why: error.to_string(),
-                })
+                let opened = stores.open_backup(&target, Use::Together);
+                Ok((own, opened.map_err(|error| unusable(&target, &error))?))
             }))
         });
         let (own, store) = opened.await??;
@@ -297,6 +293,9 @@ impl Runner {
         cancel: &CancellationToken,
     ) -> Result<Created, BackupError> {
         let to = redacted(url);
+        let target = url.to_owned();
+        let checked = self.env.blocking.run(move || Ok(check_permanent(&target)));
+        let warning = unless_canceled(cancel, checked).await??;
         tracing::info!(to, "backup started");
         let span = info_span!(target: WORK, parent: None, "backup",
             millrace.backup = Empty, millrace.objects = Empty, millrace.bytes = Empty);
@@ -309,7 +308,15 @@ impl Runner {
         stats.is_running.store(true, Relaxed);
         let created = creation.run(cancel).traced(span.clone()).await;
         stats.is_running.store(false, Relaxed);
-        let created = created?;
+        let mut created = created.map_err(|error| match error {
+            BackupError::Archive(ArchiveError::Store(denied @ StoreError::Denied(_)))
+                if directory(url).is_some() =>
+            {
+                unusable(url, &denied)
+            }
+            error => error,
+        })?;
+        created.warning = warning.inspect(|warning| tracing::warn!(to, "{warning}"));
         let (id, objects, bytes) = (created.manifest.id, created.copied_objects, created.copied_bytes);
         span.record("millrace.backup", tracing::field::display(id));
         span.record("millrace.objects", objects as i64);

@@ -1,15 +1,20 @@
-//! Refuses a target that a backup would share with what it protects.
+//! Refuses a target that a backup would share with what it protects, or that would not keep it.
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use millrace_server_base::env::Env;
-use millrace_wal::ReadRange;
+use millrace_wal::{ReadRange, StoreError};
 use url::Url;
 
 use super::BackupError;
 use super::archive::{Archive, ArchiveError};
+use super::temporary::Temporary;
 use crate::zones::redacted;
+
+const DIRECTORY_REMEDY: &str = "Use a bucket, or a permanent directory on the node's machine that the node's user \
+    owns. The systemd unit allows /var/backups/millrace; for another directory outside /home and the temporary ones, \
+    add ReadWritePaths=DIR under [Service] with `systemctl edit millrace`, and restart. In a container, mount a volume";
 
 /// Where a node keeps its own data.
 #[derive(Clone, Default)]
@@ -33,6 +38,22 @@ impl OwnPlaces {
     /// so it blocks.
     pub fn check(&self, target: &str) -> Result<(), BackupError> {
         self.check_by(target, resolved)
+    }
+
+    /// A warning for each of these places that systemd deletes when the node stops. Blocks.
+    pub fn warnings(&self) -> Vec<String> {
+        let stores = self.stores.iter().filter_map(|url| directory(url));
+        stores
+            .chain(self.data_dir.clone())
+            .filter(|path| Temporary::of_directory(path) == Some(Temporary::PrivateTmp))
+            .map(|path| {
+                format!(
+                    "all data in {} will be lost: it is in {}",
+                    path.display(),
+                    Temporary::PrivateTmp
+                )
+            })
+            .collect()
     }
 
     /// The same without a look at the file system, where the target's mount may hang.
@@ -111,6 +132,34 @@ impl OwnPlaces {
             None => Ok(()),
         }
     }
+}
+
+/// Refuses a directory that is certain to vanish, and returns a warning for one that may. Blocks.
+pub(super) fn check_permanent(target: &str) -> Result<Option<String>, BackupError> {
+    match directory(target).and_then(|path| Temporary::of_directory(&path)) {
+        Some(kind @ Temporary::PrivateTmp) => Err(BackupError::Target {
+            url: redacted(target),
+            why: format!("it is in {kind}. {DIRECTORY_REMEDY}"),
+        }),
+        kind => Ok(kind
+            .map(|kind| format!("the backup is in {kind}; copy it elsewhere, or use a bucket or a volume"))),
+    }
+}
+
+/// The error for a target that cannot be opened or written.
+pub(super) fn unusable(target: &str, error: &StoreError) -> BackupError {
+    let why = match error {
+        StoreError::Denied(_) if directory(target).is_some() => format!("{error}. {DIRECTORY_REMEDY}"),
+        _ => error.to_string(),
+    };
+    let url = redacted(target);
+    BackupError::Target { url, why }
+}
+
+/// The path of a `file:` URL.
+pub(super) fn directory(url: &str) -> Option<PathBuf> {
+    let url = Url::parse(url).ok().filter(|url| url.scheme() == "file")?;
+    url.to_file_path().ok()
 }
 
 impl Place {

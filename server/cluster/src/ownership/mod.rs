@@ -492,7 +492,7 @@ async fn take_over(parts: &Parts, owner: Owner, channel: ChannelId) -> Result<Ta
             wal => wal?,
         };
         if class == StorageClass::Express && parts.express.is_some() && !can_hold_an_epoch(&wal.gens()) {
-            tracing::warn!(%channel, "the channel waits until a lost zone is replaced with `millrace cluster zones replace`");
+            tracing::warn!(%channel, "the channel waits until a lost zone is replaced with `millrace cluster zones replace ZONE`");
             if changed.changed().await.is_err() {
                 return Err(NoWal::NoExpress(channel).into());
             }

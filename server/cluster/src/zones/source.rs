@@ -117,7 +117,7 @@ impl Source for OwnDisk {
             .ok_or_else(|| StoreError::Retry("the node is stopping".into()))?
             .map_err(|error| match error {
                 StoreError::Corrupt(why) => StoreError::Corrupt(format!(
-                    "{why}. Stop the node, move {} away, start it, and run `millrace cluster zones replace`",
+                    "{why}. Stop the node, move {} away, start it, and run `millrace cluster zones replace ZONE`",
                     self.disks.directory.display()
                 )),
                 error => error,

@@ -61,6 +61,7 @@ fn created(created: &Created, node: NodeId) -> pb::BackupEvent {
         copied_bytes: created.copied_bytes,
         metadata_bytes: manifest.row_bytes,
         metadata_bytes_written: created.row_bytes_written,
+        warning: created.warning.clone(),
     });
     pb::BackupEvent { event: Some(event) }
 }
@@ -72,7 +73,7 @@ fn status(error: BackupError) -> Status {
         BackupError::Damaged { .. } => Status::data_loss(text),
         BackupError::Busy => Status::resource_exhausted(text),
         BackupError::Archive(error) if error.is_full() => Status::unavailable(format!(
-            "the backup target is full; see `millrace backup prune --target-full` ({text})"
+            "the backup target is full; see `millrace backup prune --from URL --keep DURATION --target-full` ({text})"
         )),
         BackupError::Archive(ArchiveError::Store(_))
         | BackupError::Meta(_)

@@ -301,7 +301,8 @@ impl Client {
         } else if self.is_standalone() {
             "For a standalone node, pass its --config or --data-dir and run this command as the node's user; \
              the node must be running and have a data directory. For a cluster, pass a node's --config, or \
-             its cluster address with --node."
+             its cluster address with --node. With the Debian package: sudo -u millrace millrace COMMAND --config \
+             /etc/millrace/millrace.toml"
         } else {
             "Pass the cluster address of a running node with --node (for `millrace dev --nodes N`, the HTTP \
              port + 1000). For a standalone node (no --cluster-addr), pass its --data-dir."

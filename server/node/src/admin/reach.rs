@@ -70,6 +70,8 @@ pub struct ReachArgs {
     pub cluster_addr: Option<String>,
     #[arg(long, hide = true, env = "MILLRACE_CLUSTER_ADVERTISE", global = true)]
     pub cluster_advertise: Option<String>,
+    #[arg(long, hide = true, env = "MILLRACE_NODE_ID", global = true)]
+    pub own_node_id: Option<String>,
     /// Apart from --data-dir, because the variable is also set for cluster nodes and selects no socket there.
     #[arg(long, hide = true, env = "MILLRACE_DATA_DIR", global = true)]
     pub own_data_dir: Option<PathBuf>,
@@ -143,6 +145,30 @@ impl ReachArgs {
         let default = (file.metadata != Some(MetadataMode::Store)).then_some(Path::new(DATA_DIR_DEFAULT));
         let dir = self.own_data_dir.as_deref().or(file.data_dir.as_deref());
         dir.or(default).map(socket_in)
+    }
+
+    /// The cluster address of the node that this machine's settings describe; `None` if they do not say.
+    pub fn own_address(&self) -> Result<Option<String>, ConfigError> {
+        let file = self.file()?;
+        let id = self
+            .own_node_id
+            .as_ref()
+            .and_then(|id| id.parse().ok())
+            .or(file.node_id);
+        let peers = self.peers.as_deref().or(file.peers.as_deref());
+        let peers = peers.map(crate::config::parse_peers).transpose()?;
+        let listed = peers.into_iter().flatten().find(|peer| Some(peer.node.0) == id);
+        let listens = self
+            .cluster_addr
+            .as_ref()
+            .and_then(|addr| crate::config::parse_addr(addr).ok());
+        let listens = listens
+            .or(file.cluster_addr)
+            .filter(|addr| !addr.ip().is_unspecified());
+        let advertised = self.cluster_advertise.clone().or(file.cluster_advertise);
+        Ok(advertised
+            .or(listed.map(|peer| peer.address))
+            .or(listens.map(|addr| addr.to_string())))
     }
 
     /// The private key for a cluster, if the options name one.

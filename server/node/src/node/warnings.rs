@@ -8,7 +8,10 @@ use crate::config::{Cors, NodeConfig, TlsConfig};
 
 /// What `millrace server --check` prints. Reads the limits file.
 pub fn warnings(config: &NodeConfig) -> Vec<String> {
-    warnings_for(config, config.auth.requires_tokens())
+    let requires_tokens = config.auth.requires_tokens();
+    let mut warnings = warnings_for(config, requires_tokens);
+    warnings.extend(open_cors(config, requires_tokens));
+    warnings
 }
 
 /// Logs the warnings at startup, when it is known whether the node has adopted its cluster's authentication.
@@ -16,6 +19,10 @@ pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
     tracing::info!("{}", config.memory_summary());
     for warning in warnings_for(config, requires_tokens) {
         tracing::warn!("{warning}");
+    }
+    if let Some(warning) = open_cors(config, requires_tokens) {
+        // `millrace dev` filters out this target, because its banner says the same.
+        tracing::warn!(target: "millrace_server_node::node::warnings::cors", "{warning}");
     }
 }
 
@@ -25,19 +32,25 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     if config.is_cache() {
         return warnings;
     }
+    warnings.extend(config.own_places().warnings());
     warnings.extend(backup_directory(config));
     warnings.extend(backup_history(config));
     if !requires_tokens {
         warnings.extend(unused_token_settings(config));
-        if matches!(config.cors, Cors::AnyOrigin | Cors::Mirror) {
-            warnings.push(format!(
-                "{} and CORS allows any origin: any web page in a browser that can reach this node can read, \
-                 write and delete all data; set cors-origins, no-cors or auth = tokens",
-                auth_is_off(config)
-            ));
-        }
     }
     warnings
+}
+
+fn open_cors(config: &NodeConfig, requires_tokens: bool) -> Option<String> {
+    let is_open =
+        matches!(config.cors, Cors::AnyOrigin | Cors::Mirror) && !requires_tokens && !config.is_cache();
+    is_open.then(|| {
+        format!(
+            "{} and CORS allows any origin: any web page in a browser that can reach this node can read, \
+             write and delete all data; set cors-origins, no-cors or auth = tokens",
+            auth_is_off(config)
+        )
+    })
 }
 
 fn backup_history(config: &NodeConfig) -> Option<String> {

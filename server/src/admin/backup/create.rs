@@ -22,8 +22,18 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
         bail!("--to must be a URL; for this directory, use file://{url}");
     }
     let console = Console::new(reach.json);
+    let mut reach = reach.clone();
+    // A directory means this machine's. Another node must not step in, even if this one is down.
+    if url.starts_with("file:") && reach.nodes.is_empty() && reach.data_dir.is_none() {
+        reach.nodes = reach.own_address()?.into_iter().collect();
+    }
     let client = reach.client(env, NO_TIMEOUT)?;
     let first = client.first().await?;
+    if url.starts_with("file:") && reach.resolve()?.nodes.len() > 1 {
+        console.note(&format!(
+            "warning: the directory is on {first}, the first node that answered; choose one with --node"
+        ));
+    }
     let mut address = first.clone();
     // On the leader it waits for a scheduled backup, whose prune could otherwise give it up. A directory is on the node
     // that the operator named.
@@ -64,7 +74,7 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
             );
         }
         let Some(event) = event.map_err(failed)? else {
-            bail!("the node did not report the end of the backup; check `millrace backup list`");
+            bail!("the node did not report the end of the backup; check `millrace backup list --from URL`");
         };
         match event.event {
             Some(Event::Progress(progress)) if progress.phase == "waiting" => {
@@ -125,12 +135,15 @@ fn print(console: &Console, created: &pb::BackupCreated, place: &str) -> anyhow:
     if BackupId::parse(&created.id).is_some_and(|id| id.number == 1) {
         console.note("this is the first backup in the target. If you expected earlier ones, check the URL and that the volume is mounted");
     }
+    if let Some(warning) = &created.warning {
+        console.note(&format!("warning: {warning}"));
+    }
     let object = json!({
         "id": created.id, "node": created.node, "began_at": Rfc3339(created.began_ms), "took_ms": created.took_ms,
         "basins": created.basins, "streams": created.streams, "objects": created.objects,
         "object_bytes": created.object_bytes, "copied_objects": created.copied_objects,
         "copied_bytes": created.copied_bytes, "metadata_bytes": created.metadata_bytes,
-        "metadata_bytes_written": created.metadata_bytes_written,
+        "metadata_bytes_written": created.metadata_bytes_written, "warning": created.warning,
     });
     let text = format!(
         "backup {} is complete in {place}\nit holds {}, {} and {} ({}); copied {} ({}) in {:.1} s\n",

@@ -94,7 +94,7 @@ pub(super) async fn choose(
         Some(At::Id(id)) => {
             let found = listing.backups.into_iter().find(|backup| backup.id == id);
             found.with_context(|| {
-                format!("no complete, readable backup has the ID {id}; see `millrace backup list`")
+                format!("no complete, readable backup has the ID {id}; see `millrace backup list --from URL`")
             })?
         }
     };

@@ -6,5 +6,6 @@ mod certificates;
 mod express;
 mod health;
 mod kills;
+mod node_down;
 mod paused;
 mod renewal;

@@ -61,7 +61,7 @@ pub enum ArchiveError {
     Fenced(NodeId),
     #[error(
         "the earlier backups are gone from the target. Check that its volume is mounted and that nothing deletes its \
-         files. To start over there, run `millrace backup create`"
+         files. To start over there, run `millrace backup create --to URL`"
     )]
     Vanished,
     #[error(

@@ -391,7 +391,5 @@ fn failed(store: &str, cause: impl fmt::Display) -> RestoreError {
 
 /// Opening it would create it.
 fn is_missing_directory(url: &str) -> bool {
-    let url = url::Url::parse(url).ok().filter(|url| url.scheme() == "file");
-    url.and_then(|url| url.to_file_path().ok())
-        .is_some_and(|path| !path.exists())
+    crate::backup::target::directory(url).is_some_and(|path| !path.exists())
 }
