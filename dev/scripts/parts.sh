@@ -45,6 +45,9 @@ use_checks() {
   export MILLRACE_BIN
 }
 
+# For parts that need only the server: with PROGRAM, nothing is built.
+use_server() { if [ -n "${PROGRAM:-}" ]; then MILLRACE_BIN=$(realpath "$PROGRAM"); else use_checks; fi; }
+
 # Partitions and clock faults need root anyway. Without it they are reported as skipped.
 install_fault_tools() { [ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults; }
 
@@ -254,14 +257,14 @@ part_slow-browser() { ## The browser tests that take minutes, and the console's 
 
 part_monitoring() { ## Alerts and dashboard queries, on a Prometheus that scrapes a cluster
   no_arguments "$@"
-  use_checks
+  use_server
   dev/scripts/monitoring.sh "$MILLRACE_BIN"
 }
 
 part_systemd() { ## The Debian package and the deploy, backup and runbook pages on systemd hosts; -k NAME selects
   dev/scripts/sandbox.sh true
-  [ -n "${PROGRAM:-}" ] || use_checks
-  strip -o "$work/millrace" "${PROGRAM:-$MILLRACE_BIN}"
+  use_server
+  strip -o "$work/millrace" "$MILLRACE_BIN"
   DPKG_DEB_COMPRESSOR_LEVEL=0 dev/scripts/dist/build.sh "$work/millrace" "$work/dist" deb
   server/tests/systemd/run.sh "$work"/dist/*.deb "$@"
 }
@@ -270,7 +273,7 @@ part_chart() { ## The Helm chart and its manual page on three kubelets; Values, 
   dev/scripts/sandbox.sh true
   command -v micromamba > /dev/null || skip "needs micromamba"
   dev/scripts/deps.sh chart
-  use_checks
+  use_server
   dev/scripts/chart.sh "$MILLRACE_BIN" "$@"
 }
 
@@ -291,7 +294,7 @@ part_install() { ## `cargo install --git --debug` of the last commit gives a wor
 
 part_packages() { ## The tarball, wheel, npm package, Debian package and image, installed and used
   need_root
-  use_checks
+  use_server
   [ $# -gt 0 ] || set -- tarball wheel npm deb image compose
   strip -o "$work/millrace" "$MILLRACE_BIN"
   dev/scripts/dist/build.sh "$work/millrace" "$work/dist"
