@@ -5,7 +5,9 @@
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
+mod banner;
 mod completions;
+mod container;
 mod data;
 mod dev;
 mod dev_cluster;
@@ -22,6 +24,8 @@ mod reference_pages;
 mod serve;
 mod server;
 mod signals;
+#[cfg(test)]
+mod suggested_commands;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -30,6 +34,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use millrace_bench::Console;
 use millrace_bench::args::BenchArgs;
@@ -108,7 +113,7 @@ fn main() -> ExitCode {
     output::report_panics();
     let arguments = arguments(std::env::args_os());
     let code = match signals::survive_hangup(&arguments).context("failed to handle SIGHUP") {
-        Ok(()) => run(Cli::try_parse_from(arguments).unwrap_or_else(|error| exit_with(&error))),
+        Ok(()) => run(Cli::try_parse_from(arguments).unwrap_or_else(|error| exit_with(&with_example(error)))),
         Err(error) => failed(&error),
     };
     output::flush();
@@ -174,6 +179,20 @@ fn run(cli: Cli) -> ExitCode {
 fn failed(error: &anyhow::Error) -> ExitCode {
     output::note(&format!("millrace: {}\n", once::said_once(error)));
     ExitCode::FAILURE
+}
+
+/// Adds an example to the error for an invalid duration, or for a switch's value that lacks its `=`.
+fn with_example(mut error: clap::Error) -> clap::Error {
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let tip = if std::error::Error::source(&error).is_some_and(|it| it.is::<humantime::DurationError>()) {
+        "give a duration, such as 500ms, 30s, 10m, 1h or 7d"
+    } else if matches!(argument.as_deref(), Some("true" | "false")) {
+        "if a switch takes a value, write it as --OPTION=false"
+    } else {
+        return error;
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
 }
 
 /// Prints the help, the version or a usage error, and exits. `clap` would wait forever for a blocked standard error,
@@ -276,6 +295,32 @@ mod tests {
         for setting in settings.get_arguments() {
             assert!(setting.get_help_heading().is_some(), "{}", setting.get_id());
         }
+    }
+
+    #[test]
+    fn every_option_that_takes_a_time_is_refused_with_an_example() {
+        let duration = clap::builder::ValueParser::new(humantime::parse_duration).type_id();
+        let (mut commands, mut checked) = (vec![Cli::command()], 0);
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            for arg in command.get_arguments() {
+                let name = arg.get_value_names().map_or("", |names| names[0].as_str());
+                let is_time = ["DURATION", "TIME", "POSITION", "YYYY"]
+                    .iter()
+                    .any(|it| name.starts_with(it));
+                if is_time || arg.get_value_parser().type_id() == duration {
+                    let option = format!("--{}=soon", arg.get_long().unwrap());
+                    let error = command
+                        .clone()
+                        .try_get_matches_from(["millrace", &option])
+                        .unwrap_err();
+                    let error = with_example(error).to_string();
+                    assert!(error.contains("such as"), "{error}");
+                    checked += 1;
+                }
+            }
+        }
+        assert!(checked > 40, "{checked}");
     }
 
     #[test]

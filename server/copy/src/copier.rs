@@ -129,7 +129,8 @@ impl Copier {
         match support {
             Some(support) if support.imports_enabled => Ok(true),
             Some(_) => bail!(
-                "the target cannot import streams until its upgrade is finalized; see `millrace cluster upgrade`"
+                "the target cannot import streams until its upgrade is finalized; on one of its nodes, run \
+                 `millrace cluster upgrade` with that node's --config or --data-dir"
             ),
             None => {
                 self.progress.note(

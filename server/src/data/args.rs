@@ -3,12 +3,15 @@
 use std::fmt;
 
 use anyhow::{Context, Result};
-use millrace_api::name::{BasinName, StreamName};
+use millrace_api::json::Rfc3339;
+use millrace_api::name::{BasinName, InvalidName, StreamName};
 use millrace_api::position::{SeqNum, Timestamp};
 use millrace_copy::Name;
+use millrace_server::times;
 use millrace_server_base::env::Env;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+
+use super::failure::{self, Exit};
+use super::note;
 
 #[derive(Clone)]
 pub struct StreamPath {
@@ -36,6 +39,19 @@ impl fmt::Display for StreamPath {
     }
 }
 
+pub fn basin_and_prefix(text: &str) -> Result<(BasinName, String), InvalidName> {
+    let text = text.strip_prefix("s2://").unwrap_or(text);
+    let (basin, prefix) = text.split_once('/').unwrap_or((text, ""));
+    Ok((basin.parse()?, prefix.to_owned()))
+}
+
+pub fn described(name: &Name) -> String {
+    match StreamPath::of(name) {
+        Some(path) => format!("stream {path}"),
+        None => format!("basin {}", name.basin),
+    }
+}
+
 /// A place in a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
@@ -46,53 +62,40 @@ pub enum Position {
 
 impl Position {
     pub fn parse(text: &str) -> Result<Self> {
-        Self::at(text.trim(), Env::system().now_ms()).context(
-            "expected a sequence number, or a time such as '10m ago', 2026-01-31 or 2026-01-31T12:00:00Z",
-        )
+        if let Ok(seq_num) = text.trim().parse() {
+            return Ok(Self::SeqNum(seq_num));
+        }
+        times::past(text, Env::system().now_ms())?
+            .map(Self::Time)
+            .context(
+                "expected a sequence number, or a time such as 1h (ago), 2026-01-31, '2026-01-31 12:00Z' or \
+             @1769860800000 (Unix milliseconds)",
+            )
     }
 
-    fn at(text: &str, now_ms: u64) -> Option<Self> {
-        if let Ok(seq_num) = text.parse() {
-            return Some(Self::SeqNum(seq_num));
-        }
-        let ago = if text == "now" {
-            Some("0s")
-        } else {
-            text.strip_suffix("ago")
+    /// Refuses a sequence number that looks like a timestamp, or warns if the stream is known to be that long.
+    pub fn check_not_timestamp(self, option: &str, tail: Option<SeqNum>) -> failure::Result<()> {
+        let Self::SeqNum(number) = self else {
+            return Ok(());
         };
-        if let Some(ago) = ago {
-            let ago = humantime::parse_duration(ago).ok()?.as_millis();
-            return Some(Self::Time(now_ms.saturating_sub(ago.try_into().ok()?)));
-        }
-        let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-        let time = parse(text).or_else(|| parse(&format!("{text}T00:00:00Z")))?;
-        Some(Self::Time(
-            (time.unix_timestamp_nanos() / 1_000_000).try_into().ok()?,
-        ))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Position::{self, SeqNum, Time};
-
-    #[test]
-    fn a_position_is_a_number_or_an_unambiguous_time() {
-        for (text, expected) in [
-            ("42", Some(SeqNum(42))),
-            ("now", Some(Time(1_000_000))),
-            ("10m ago", Some(Time(400_000))),
-            ("10 minutes ago", Some(Time(400_000))),
-            ("99y ago", Some(Time(0))),
-            ("1970-01-02", Some(Time(86_400_000))),
-            ("1970-01-01T01:00:01.5+01:00", Some(Time(1500))),
-            ("1970-01-01T01:00:00", None),
-            ("1969-01-01", None),
-            ("10m", None),
-            ("-1", None),
-            ("", None),
-        ] {
-            assert_eq!(Position::at(text, 1_000_000), expected, "{text}");
+        let Some(ms) = times::as_timestamp(number) else {
+            return Ok(());
+        };
+        let remedy = format!("for the time {}, use {option} @{ms}", Rfc3339(ms));
+        match tail {
+            None => Err(Exit::Denied.because(format!(
+                "{option} {number} looks like a timestamp, so as a sequence number it needs the check-tail \
+                 permission; {remedy} and a token that may read"
+            ))),
+            Some(tail) if number > tail => Err(Exit::Conflict.because(format!(
+                "{option} {number} is a sequence number beyond the end of the stream; {remedy}"
+            ))),
+            Some(_) => {
+                note(&format!(
+                    "millrace: warning: {option} {number} is a sequence number; {remedy}"
+                ));
+                Ok(())
+            }
         }
     }
 }

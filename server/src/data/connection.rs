@@ -5,19 +5,20 @@ use std::sync::Arc;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use millrace_api::json::{self, ReadBatch, TailResponse};
+use millrace_api::json::{self, ReadBatch, StreamConfig, StreamReconfiguration, TailResponse};
 use millrace_api::position::SeqNum;
 use millrace_copy::error::{Error, Side};
-use millrace_copy::remote::{Endpoint, Settings, Shared, StreamApi};
+use millrace_copy::remote::{Endpoint, Settings, Shared, StreamApi, with_json};
+use millrace_server::shell::quoted;
 use millrace_server_node::config::HTTP_ADDR_DEFAULT;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 
 use super::args::{Position, StreamPath};
-use super::failure::{Exit, Result, patiently};
+use super::failure::{Exit, Result, at_most_once, patiently};
 
 // No doc comment: it could replace a command's description.
-#[derive(Args)]
+#[derive(Args, Clone)]
 #[command(next_help_heading = "Connection")]
 pub struct Connection {
     /// URL of the server [default: S2_ACCOUNT_ENDPOINT, or http://127.0.0.1:8080]
@@ -46,6 +47,23 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// A command for a message, which reaches the same server from the same shell. It never contains the token.
+    pub fn command(&self, arguments: &[&str]) -> String {
+        let mut words: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
+        let ca = self.tls_ca.as_ref().map(|path| path.display().to_string());
+        for (option, value) in [
+            ("--url", &self.url),
+            ("--basin-url", &self.basin_url),
+            ("--tls-ca", &ca),
+        ] {
+            words.extend(value.as_ref().map(|value| format!("{option} {}", quoted(value))));
+        }
+        words.extend(self.insecure.then(|| "--insecure".to_owned()));
+        let has_token_flag = self.token != std::env::var("S2_ACCESS_TOKEN").ok();
+        let token = if has_token_flag { " and your --token" } else { "" };
+        format!("`millrace {}`{token}", words.join(" "))
+    }
+
     pub async fn endpoint(&self) -> Result<Shared> {
         // As in S2's CLI, these default to HTTPS.
         let variable = |name| {
@@ -84,7 +102,10 @@ impl Connection {
     }
 
     pub async fn stream(&self, path: &StreamPath) -> Result<Stream> {
-        let endpoint = self.endpoint().await?;
+        self.stream_at(self.endpoint().await?, path)
+    }
+
+    pub fn stream_at(&self, endpoint: Shared, path: &StreamPath) -> Result<Stream> {
         let mut api = StreamApi::new(&endpoint, &path.basin, &path.stream);
         if let Some(key) = &self.encryption_key {
             let key = HeaderValue::from_str(key.trim())
@@ -106,6 +127,15 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// Returns the new configuration. Never creates the stream.
+    pub async fn reconfigure(
+        &self,
+        change: &StreamReconfiguration,
+    ) -> std::result::Result<StreamConfig, Error> {
+        let request = || with_json(self.api.request(Method::PATCH, ""), change);
+        at_most_once(async || self.endpoint.call(request()).await).await
+    }
+
     /// The sequence number at a position. For a time after the last record, that is the tail.
     pub async fn locate(&self, position: Position) -> Result<SeqNum> {
         match position {

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use millrace_api::command::StoredCommand;
+use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamExport, StreamInfo};
 use millrace_api::position::SeqNum;
@@ -22,22 +23,35 @@ pub struct Source<'a> {
     created_at: Option<Rfc3339>,
     /// Changes when records are lost, as in a restore. `None` on other servers, or if the token may not read.
     tag: Cell<Option<u64>>,
-    /// Whether it accepts only JSON, if the token may see that.
-    pub is_json: Option<bool>,
+    /// `None` if the token may not see it.
+    pub content_type: Option<ContentType>,
 }
 
 impl<'a> Source<'a> {
     pub async fn new(stream: &'a Stream) -> Result<Self> {
         let (info, export) = patiently(async || tokio::try_join!(info(stream), export(stream))).await?;
-        let is_listed_as_json = |info: StreamInfo| info.durable.content_type.is_some_and(|it| it.is_json());
         Ok(Self {
             stream,
             created_at: info.as_ref().map(|it| it.created_at),
             tag: Cell::new(export.as_ref().map(|it| it.tags.own)),
-            is_json: export
-                .map(|it| it.content_type.is_json())
-                .or(info.map(is_listed_as_json)),
+            content_type: export
+                .map(|it| it.content_type)
+                .or(info.map(|it| it.durable.content_type.unwrap_or_default())),
         })
+    }
+
+    /// The stream that a list showed, if it still has the name. `tag` is from an earlier read of it.
+    pub async fn listed(stream: &'a Stream, created_at: Rfc3339, tag: Option<u64>) -> Result<Self> {
+        let source = Self::new(stream).await?;
+        if source.created_at != Some(created_at) {
+            return Err(Error::Deleted);
+        }
+        source.tag.update(|current| tag.or(current));
+        Ok(source)
+    }
+
+    pub fn tag(&self) -> Option<u64> {
+        self.tag.get()
     }
 
     /// Fails if the name no longer belongs to this stream, or if the stream has lost records before `end`.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
-use millrace_api::config::Cipher;
+use millrace_api::config::{Cipher, TimestampingMode};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
     BasinConfig, DurableInfo, ListStreamsResponse, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo,
 };
 use millrace_api::limits::RETENTION_AGE_DEFAULT_SECS;
-use millrace_api::name::{BasinName, InvalidName};
+use millrace_api::name::BasinName;
 use millrace_api::position::StreamPosition;
 use millrace_api::printable;
 use millrace_copy::Name;
@@ -20,7 +20,7 @@ use millrace_server::admin::table::table;
 use reqwest::Method;
 use serde_json::json;
 
-use super::args::StreamPath;
+use super::args::{StreamPath, basin_and_prefix};
 use super::connection::{Connection, Stream};
 use super::failure::{Exit, Result, patiently};
 use super::{note, print, print_json};
@@ -32,20 +32,14 @@ use super::{note, print, print_json};
 pub struct ListArgs {
     /// The basin whose streams to list, and optionally what their names start with
     #[arg(value_name = "BASIN[/PREFIX]", value_parser = basin_and_prefix)]
-    within: Option<(BasinName, String)>,
+    pub within: Option<(BasinName, String)>,
 
     /// Print a line of JSON for each basin or stream
     #[arg(long)]
     json: bool,
 
     #[command(flatten)]
-    connection: Connection,
-}
-
-fn basin_and_prefix(text: &str) -> std::result::Result<(BasinName, String), InvalidName> {
-    let text = text.strip_prefix("s2://").unwrap_or(text);
-    let (basin, prefix) = text.split_once('/').unwrap_or((text, ""));
-    Ok((basin.parse()?, prefix.to_owned()))
+    pub connection: Connection,
 }
 
 pub async fn list(args: ListArgs) -> Result<()> {
@@ -102,7 +96,7 @@ pub async fn list(args: ListArgs) -> Result<()> {
         basins.iter().try_for_each(|it| print_line(&it.name, json!(it)))?;
     }
     if is_table && is_empty {
-        note("nothing to list; see `millrace create`");
+        note("nothing to list");
     }
     Ok(())
 }
@@ -142,7 +136,7 @@ impl<'a> Pages<'a> {
     }
 
     pub async fn next(&mut self) -> Result<Option<Vec<StreamInfo>>> {
-        let Some(after) = self.after.take() else {
+        let Some(after) = self.after.clone() else {
             return Ok(None);
         };
         let path = format!("streams?{}&start_after={}", self.query, escaped(&after));
@@ -155,6 +149,7 @@ impl<'a> Pages<'a> {
             mut streams,
             has_more,
         } = patiently(request).await?;
+        self.after = None;
         if has_more {
             let last = streams
                 .last()
@@ -172,19 +167,19 @@ impl<'a> Pages<'a> {
 /// Show a basin's or stream's configuration, and what the stream holds
 ///
 /// The record count includes fence, trim and close commands, and the last write is the last record's
-/// timestamp. With --json, the configuration is complete.
+/// timestamp. With --json, timestamps are in Unix milliseconds.
 #[derive(Args)]
 pub struct ShowArgs {
     /// The basin or stream to show
     #[arg(value_name = "BASIN[/STREAM]", value_parser = Name::parse)]
-    name: Name,
+    pub name: Name,
 
     /// Print JSON output
     #[arg(long)]
     json: bool,
 
     #[command(flatten)]
-    connection: Connection,
+    pub connection: Connection,
 }
 
 pub async fn show(args: ShowArgs) -> Result<()> {
@@ -192,12 +187,7 @@ pub async fn show(args: ShowArgs) -> Result<()> {
         return show_stream(&args.connection.stream(&path).await?, args.json).await;
     }
     let (endpoint, basin) = (args.connection.endpoint().await?, &args.name.basin);
-    let config: BasinConfig = patiently(async || {
-        endpoint
-            .call(endpoint.account(Method::GET, &format!("basins/{basin}")))
-            .await
-    })
-    .await?;
+    let config = basin_config(&endpoint, basin).await?;
     if args.json {
         return print_json(&json!({"name": basin, "config": config}));
     }
@@ -210,19 +200,33 @@ pub async fn show(args: ShowArgs) -> Result<()> {
         ),
         ("create on read", Some(config.create_stream_on_read.to_string())),
         ("retention", Some(retention(&defaults))),
+        ("timestamping", timestamping(&defaults)),
+        ("delete on empty", delete_on_empty(&defaults)),
         ("storage class", defaults.storage_class.map(|it| it.to_string())),
         ("encryption", Some(encryption(config.stream_cipher))),
     ])
+}
+
+pub async fn basin_config(endpoint: &Endpoint, basin: &BasinName) -> Result<BasinConfig> {
+    let path = format!("basins/{basin}");
+    Ok(patiently(async || endpoint.call(endpoint.account(Method::GET, &path)).await).await?)
+}
+
+/// The stream's entry in its basin's list, with a summary if the server gives one.
+pub async fn listed(stream: &Stream) -> Result<Option<StreamInfo>> {
+    let StreamPath { basin, stream: name } = &stream.path;
+    let query = format!("prefix={}&limit=1&summary=true", escaped(name));
+    let page = Pages::new(&stream.endpoint, basin, &query).next().await?;
+    Ok(page.into_iter().flatten().find(|it| it.name == *name))
 }
 
 async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
     let StreamPath { basin, stream: name } = &stream.path;
     // First, because checking the tail can create a stream.
     let config = patiently(async || stream.api.config().await).await?;
-    let query = format!("prefix={}&limit=1&summary=true", escaped(name));
-    let info = match Pages::new(&stream.endpoint, basin, &query).next().await {
+    let info = match listed(stream).await {
         Err(failure) if failure.exit == Exit::Denied => None,
-        page => page?.into_iter().flatten().find(|it| it.name == *name),
+        info => info?,
     };
     let (created_at, cipher) = info.as_ref().map(|it| (it.created_at, it.cipher)).unzip();
     let summary = info.as_ref().and_then(|it| it.summary.as_ref());
@@ -254,6 +258,8 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
         ("last write", tail.and_then(last_write)),
         ("created", created_at.map(|it| time(it.0))),
         ("retention", Some(retention(&config))),
+        ("timestamping", timestamping(&config)),
+        ("delete on empty", delete_on_empty(&config)),
         ("expiry", expiry),
         (
             "earliest expiry",
@@ -291,6 +297,22 @@ fn retention(config: &StreamConfig) -> String {
     }
 }
 
+fn timestamping(config: &StreamConfig) -> Option<String> {
+    let timestamping = config.timestamping?;
+    let mode = json!(timestamping.mode.unwrap_or(TimestampingMode::ClientPrefer));
+    let cap = if timestamping.uncapped == Some(true) {
+        ", uncapped"
+    } else {
+        ""
+    };
+    Some(format!("{}{cap}", mode.as_str()?))
+}
+
+fn delete_on_empty(config: &StreamConfig) -> Option<String> {
+    let secs = config.delete_on_empty?.min_age_secs;
+    (secs > 0).then(|| format!("after {}", duration(secs)))
+}
+
 fn expiry(info: &DurableInfo) -> Option<String> {
     match info.ttl_secs {
         Some(secs) => Some(format!("after {} idle", duration(secs))),
@@ -298,7 +320,7 @@ fn expiry(info: &DurableInfo) -> Option<String> {
     }
 }
 
-fn duration(secs: u64) -> String {
+pub fn duration(secs: u64) -> String {
     const DAY_SECS: u64 = 86_400;
     match (secs / DAY_SECS, secs % DAY_SECS) {
         (days @ 1.., 0) => format!("{days}d"),

@@ -33,6 +33,8 @@ pub enum Exit {
 #[error("{message}")]
 pub struct Failure {
     pub exit: Exit,
+    /// Set if the message is a server's error.
+    pub code: Option<ErrorCode>,
     message: String,
 }
 
@@ -40,6 +42,7 @@ impl Exit {
     pub fn because(self, why: impl Display) -> Failure {
         Failure {
             exit: self,
+            code: None,
             message: format!("{why:#}"),
         }
     }
@@ -60,13 +63,22 @@ impl From<Error> for Failure {
             _ => Exit::Other,
         };
         exit.because(match error {
-            Error::Refused(refusal) => explain(&refusal),
+            Error::Refused(refusal) => {
+                return Self {
+                    exit,
+                    code: code(&refusal),
+                    message: explain(&refusal),
+                };
+            }
+            Error::Certificate(why) if why.contains("CaUsedAsEndEntity") => {
+                "the server's certificate is marked as a CA; create it with OpenSSL's \
+                 `-addext basicConstraints=critical,CA:FALSE`, or pass --insecure"
+                    .to_owned()
+            }
             Error::Certificate(why) => format!("{why}; pass its CA certificate with --tls-ca, or --insecure"),
             Error::Deleted => "the stream was deleted while the command ran".to_owned(),
             Error::Temporary(why) => {
-                format!(
-                    "{why}; check the URL, and that the server is running (a separate basin URL needs HTTP/2)"
-                )
+                format!("{why}; check the URL, and that the server is running")
             }
             error => error.to_string(),
         })
@@ -87,10 +99,7 @@ fn explain(refusal: &Refusal) -> String {
         };
     };
     let remedy = match code(refusal) {
-        Some(ErrorCode::Authn) => "; set a valid token in S2_ACCESS_TOKEN",
-        Some(ErrorCode::BasinNotFound | ErrorCode::StreamNotFound) => {
-            "; see `millrace list` and `millrace create`"
-        }
+        Some(ErrorCode::Authn) => "; set a valid token in S2_ACCESS_TOKEN or --token",
         _ if error.message.contains("s2-encryption-key") => "; set the key in S2_ENCRYPTION_KEY",
         _ => "",
     };
@@ -117,6 +126,15 @@ pub fn is_not_applied(error: &Error) -> bool {
         || code(refusal).is_some_and(|code| !code.may_have_happened())
 }
 
+tokio::task_local! {
+    static NO_RETRIES: ();
+}
+
+/// Makes [`Retry::after`] return the first error, for a caller that has other work to do before it tries again.
+pub async fn without_retries<T>(work: impl Future<Output = T>) -> T {
+    NO_RETRIES.scope((), work).await
+}
+
 /// The pauses between attempts. Replace it with the default after any progress.
 #[derive(Default)]
 pub struct Retry {
@@ -132,9 +150,10 @@ impl Retry {
 
     /// Waits for the next attempt, or returns the error if it is permanent or has lasted too long.
     pub async fn after(&mut self, error: Error) -> std::result::Result<(), Error> {
-        if self
-            .failing_since
-            .is_some_and(|since| since.elapsed() > Self::PATIENCE)
+        if NO_RETRIES.try_with(|()| ()).is_ok()
+            || self
+                .failing_since
+                .is_some_and(|since| since.elapsed() > Self::PATIENCE)
         {
             return Err(error);
         }

@@ -17,6 +17,9 @@ const EXPECTED: &str =
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line<'a> {
+    /// Only from `read --prefix`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<Cow<'a, str>>,
     seq_num: Option<u64>,
     timestamp: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -35,7 +38,7 @@ enum Encoding {
 }
 
 /// Without the line break.
-pub fn write(record: &SequencedRecord) -> String {
+pub fn write(record: &SequencedRecord, stream: Option<&str>) -> String {
     let headers = record.headers.iter();
     let mut parts = headers
         .clone()
@@ -49,6 +52,7 @@ pub fn write(record: &SequencedRecord) -> String {
         Some(Encoding::Base64) => STANDARD.encode(bytes).into(),
     };
     let line = Line {
+        stream: stream.map(Cow::from),
         seq_num: Some(record.seq_num),
         timestamp: Some(record.timestamp),
         headers: headers.map(|it| (encode(&it.name), encode(&it.value))).collect(),
@@ -69,6 +73,11 @@ pub fn parse(text: &[u8]) -> Result<(AppendRecord, Option<u64>)> {
         let why = printable::shortened(error.to_string()).replace(" at line 1 column ", " at column ");
         anyhow!("{why}: {EXPECTED}")
     })?;
+    ensure!(line.stream.is_none() || line.seq_num.is_some(), EXPECTED);
+    ensure!(
+        line.stream.is_none() || line.headers.iter().all(|(name, _)| !name.is_empty()),
+        "this command belongs to one of several streams; leave out --commands when reading with --prefix"
+    );
     let decode = |text: Cow<'_, str>| -> Result<Bytes> {
         Ok(match line.encoding {
             None => text.into_owned().into(),
@@ -104,7 +113,7 @@ mod tests {
         #[test]
         fn any_record_survives_its_line(timestamp: u64, body in bytes(), headers in vec((bytes(), bytes()), 0..3)) {
             let headers: Vec<_> = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
-            let line = write(&SequencedRecord { seq_num: 7, timestamp, headers: headers.clone(), body: body.clone() });
+            let line = write(&SequencedRecord { seq_num: 7, timestamp, headers: headers.clone(), body: body.clone() }, None);
             prop_assert!(!line.contains(char::is_control));
             prop_assert_eq!(parse(line.as_bytes()).unwrap().0, AppendRecord { timestamp: Some(timestamp), headers, body });
         }

@@ -1,135 +1,37 @@
-//! `millrace create`, `trim`, `close` and `delete`.
+//! `millrace trim`, `close` and `delete`.
 
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use millrace_api::command::{Command, close_record};
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{RetentionPolicy, StreamConfig};
-use millrace_api::name::ClassName;
 use millrace_api::proto::{AppendInput, AppendRecord};
 use millrace_copy::Name;
 use millrace_copy::error::Error;
-use millrace_copy::remote::with_json;
+use millrace_server::times;
 use millrace_server_base::env::Env;
 use prost::Message;
 use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::json;
 
-use super::args::{Position, StreamPath};
+use super::args::{Position, StreamPath, described};
 use super::connection::{Connection, Stream};
 use super::describe::Pages;
 use super::failure::{Exit, Failure, Result, at_most_once, is_closed, patiently};
 use super::{confirm, note};
 
-/// Create a basin or a stream
-///
-/// For a basin, --retention and --storage-class set the defaults of its streams.
-#[derive(Args)]
-pub struct CreateArgs {
-    /// The basin or stream to create
-    #[arg(value_name = "BASIN[/STREAM]", value_parser = Name::parse)]
-    name: Name,
-
-    /// Succeed if it exists already, and leave it unchanged
-    #[arg(long)]
-    if_not_exists: bool,
-
-    /// How long records are kept, such as 30d, or `infinite` [default: the basin's, or 7d]
-    #[arg(long, value_name = "DURATION", value_parser = retention)]
-    retention: Option<RetentionPolicy>,
-
-    /// Storage class: `standard` or `express`
-    #[arg(long, value_name = "CLASS", hide_possible_values = true,
-          value_parser = PossibleValuesParser::new(["standard", "express"]).try_map(ClassName::new))]
-    storage_class: Option<ClassName>,
-
-    /// For a basin: create a missing stream when it is appended to
-    #[arg(long)]
-    create_stream_on_append: bool,
-
-    /// For a basin: create a missing stream when it is read
-    #[arg(long)]
-    create_stream_on_read: bool,
-
-    /// For a basin: encrypt its streams with `aegis-256` or `aes-256-gcm`
-    #[arg(long, value_parser = ["aegis-256", "aes-256-gcm"], hide_possible_values = true)]
-    cipher: Option<String>,
-
-    /// Print JSON output
-    #[arg(long)]
-    json: bool,
-
-    #[command(flatten)]
-    connection: Connection,
-}
-
-fn retention(text: &str) -> std::result::Result<RetentionPolicy, &'static str> {
-    match humantime::parse_duration(text).map(|age| age.as_secs()) {
-        Ok(secs @ 1..) => Ok(RetentionPolicy::Age(secs)),
-        _ if text == "infinite" => Ok(RetentionPolicy::Infinite {}),
-        _ => Err("expected `infinite`, or a duration of at least a second, such as 12h or 30d"),
-    }
-}
-
-pub async fn create(args: CreateArgs) -> Result<()> {
-    let config = StreamConfig {
-        storage_class: args.storage_class,
-        retention_policy: args.retention,
-        ..StreamConfig::default()
-    };
-    let done = if let Some(path) = StreamPath::of(&args.name) {
-        if args.create_stream_on_append || args.create_stream_on_read || args.cipher.is_some() {
-            return Err(Exit::Invalid.because(
-                "--create-stream-on-append, --create-stream-on-read and --cipher apply only to a basin",
-            ));
-        }
-        let stream = args.connection.stream(&path).await?;
-        at_most_once(async || stream.api.create(config.clone()).await).await
-    } else {
-        let endpoint = args.connection.endpoint().await?;
-        let body = json!({"basin": args.name.basin, "config": {
-            "default_stream_config": config,
-            "stream_cipher": args.cipher,
-            "create_stream_on_append": args.create_stream_on_append,
-            "create_stream_on_read": args.create_stream_on_read,
-        }});
-        at_most_once(async || {
-            endpoint
-                .fetch(with_json(endpoint.account(Method::POST, "basins"), &body))
-                .await
-                .map(drop)
-        })
-        .await
-    };
-    let name = described(&args.name);
-    match done {
-        Ok(()) => confirm(args.json, &json!({"created": true}), &format!("created {name}")),
-        Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => confirm(
-            args.json,
-            &json!({"created": false}),
-            &format!("{name} already exists"),
-        ),
-        Err(error) if error.is_held_by_forks() => Err(Exit::Conflict.because(Failure::from(error))),
-        Err(error) if error.is_being_deleted() => Err(Exit::Conflict.because(format!(
-            "{}; by default, the name is free again after about 10 seconds",
-            Failure::from(error)
-        ))),
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// Delete the oldest records of a stream
 ///
-/// Trimming by time reads the stream, so it needs the `read` permission and any encryption key.
+/// Trimming by time reads the stream, so it needs the `read` permission and any encryption key. A date
+/// means midnight UTC, and a time of day needs its time zone.
 #[derive(Args)]
 pub struct TrimArgs {
     /// The stream to trim
     #[arg(value_name = "BASIN/STREAM", value_parser = StreamPath::parse)]
-    stream: StreamPath,
+    pub stream: StreamPath,
 
-    /// Delete the records before this sequence number or time, such as 42, '7d ago' or `now`
-    #[arg(long, value_name = "POSITION", value_parser = Position::parse)]
+    /// Delete the records before this sequence number or time, such as 42, 7d (ago), `now`,
+    /// '2026-01-31 12:00Z' or @1769860800000 (Unix milliseconds)
+    #[arg(long, value_name = "POSITION", value_parser = trim_point)]
     before: Position,
 
     /// Print JSON output
@@ -137,7 +39,14 @@ pub struct TrimArgs {
     json: bool,
 
     #[command(flatten)]
-    connection: Connection,
+    pub connection: Connection,
+}
+
+fn trim_point(text: &str) -> anyhow::Result<Position> {
+    if text.contains(':') {
+        times::require_offset(text)?;
+    }
+    Position::parse(text)
 }
 
 pub async fn trim(args: TrimArgs) -> Result<()> {
@@ -153,13 +62,14 @@ pub async fn trim(args: TrimArgs) -> Result<()> {
         Err(error) if error.has_code(ErrorCode::PermissionDenied) => match stream.tail_by_reading().await {
             Err(failure) if failure.exit == Exit::Denied => {
                 note("millrace: warning: this token cannot check that --before is within the stream");
-                before
+                None
             }
-            tail => tail?,
+            tail => Some(tail?),
         },
-        tail => tail?.seq_num,
+        tail => Some(tail?.seq_num),
     };
-    if before > tail {
+    args.before.check_not_timestamp("--before", tail)?;
+    if let Some(tail) = tail.filter(|tail| before > *tail) {
         return Err(Exit::Conflict.because(format!(
             "--before {before} is beyond the end of the stream; to delete all records, use --before {tail}"
         )));
@@ -179,14 +89,14 @@ pub async fn trim(args: TrimArgs) -> Result<()> {
 pub struct CloseArgs {
     /// The stream to close
     #[arg(value_name = "BASIN/STREAM", value_parser = StreamPath::parse)]
-    stream: StreamPath,
+    pub stream: StreamPath,
 
     /// Print JSON output
     #[arg(long)]
     json: bool,
 
     #[command(flatten)]
-    connection: Connection,
+    pub connection: Connection,
 }
 
 pub async fn close(args: CloseArgs) -> Result<()> {
@@ -242,7 +152,7 @@ async fn append_command(stream: &Stream, record: AppendRecord) -> std::result::R
 pub struct DeleteArgs {
     /// The basin or stream to delete
     #[arg(value_name = "BASIN[/STREAM]", value_parser = Name::parse)]
-    name: Name,
+    pub name: Name,
 
     /// Delete a basin together with its streams
     ///
@@ -256,7 +166,7 @@ pub struct DeleteArgs {
     json: bool,
 
     #[command(flatten)]
-    connection: Connection,
+    pub connection: Connection,
 }
 
 pub async fn delete(args: DeleteArgs) -> Result<()> {
@@ -296,11 +206,4 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
         &json!({"deleted": true}),
         &format!("deleted {}", described(&args.name)),
     )
-}
-
-fn described(name: &Name) -> String {
-    match StreamPath::of(name) {
-        Some(path) => format!("stream {path}"),
-        None => format!("basin {}", name.basin),
-    }
 }

@@ -1,32 +1,39 @@
-//! The data commands: `list`, `create`, `show`, `append`, `read`, `trim`, `close` and `delete`.
+//! The data commands: `list`, `create`, `update`, `show`, `append`, `read`, `trim`, `close` and `delete`.
 //!
 //! They use S2's HTTP API, so they work with any of its servers. Records and results go to standard output; progress,
 //! confirmations and errors to standard error.
 
 mod append;
 mod args;
+mod config;
 mod connection;
+mod create;
 mod cursor;
 mod describe;
 mod failure;
 mod json_line;
 mod manage;
 mod read;
+mod update;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use millrace_api::error::ErrorCode;
+use millrace_api::name::BasinName;
 use millrace_api::printable;
 use millrace_server::output;
 use serde_json::Value;
 
+use self::connection::Connection;
 use self::failure::{Exit, Result};
 
 #[derive(Subcommand)]
 pub enum Command {
     #[command(alias = "ls")]
     List(describe::ListArgs),
-    Create(manage::CreateArgs),
+    Create(create::CreateArgs),
+    Update(update::UpdateArgs),
     Show(describe::ShowArgs),
     Append(append::AppendArgs),
     Read(read::ReadArgs),
@@ -35,12 +42,45 @@ pub enum Command {
     Delete(manage::DeleteArgs),
 }
 
+impl Command {
+    fn target(&self) -> Option<(Connection, BasinName)> {
+        let (connection, basin) = match self {
+            Self::List(args) => (&args.connection, &args.within.as_ref()?.0),
+            Self::Create(args) => (&args.connection, &args.name.basin),
+            Self::Update(args) => (&args.connection, &args.name.basin),
+            Self::Show(args) => (&args.connection, &args.name.basin),
+            Self::Append(args) => (&args.connection, &args.stream.basin),
+            Self::Read(args) => (&args.connection, &args.name.0),
+            Self::Trim(args) => (&args.connection, &args.stream.basin),
+            Self::Close(args) => (&args.connection, &args.stream.basin),
+            Self::Delete(args) => (&args.connection, &args.name.basin),
+        };
+        Some((connection.clone(), basin.clone()))
+    }
+}
+
 pub fn run(command: Command) -> ExitCode {
+    let target = command.target();
     let Err(failure) = execute(command) else {
         return ExitCode::SUCCESS;
     };
     if failure.exit != Exit::OutputClosed {
-        note(&format!("millrace: {failure}"));
+        let remedy = match (failure.code, target) {
+            (Some(ErrorCode::BasinNotFound), Some((connection, basin))) => {
+                format!(
+                    "; check its name, or create it with {}",
+                    connection.command(&["create", &basin])
+                )
+            }
+            (Some(ErrorCode::StreamNotFound), Some((connection, basin))) => {
+                format!(
+                    "; create it first, or check its name with {}",
+                    connection.command(&["list", &basin])
+                )
+            }
+            _ => String::new(),
+        };
+        note(&format!("millrace: {failure}{remedy}"));
     }
     ExitCode::from(failure.exit as u8)
 }
@@ -56,7 +96,8 @@ fn execute(command: Command) -> Result<()> {
         .block_on(async {
             match command {
                 Command::List(args) => describe::list(args).await,
-                Command::Create(args) => manage::create(args).await,
+                Command::Create(args) => create::run(args).await,
+                Command::Update(args) => update::run(args).await,
                 Command::Show(args) => describe::show(args).await,
                 Command::Append(args) => append::run(args).await,
                 Command::Read(args) => read::run(args).await,

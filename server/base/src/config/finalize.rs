@@ -27,7 +27,8 @@ impl FromStr for FinalizeAfter {
             return Ok(Self(None));
         }
         let after = humantime::parse_duration(text);
-        let after = after.map_err(|error| format!("{error}; expected a duration or `{NEVER}`"))?;
+        let after =
+            after.map_err(|error| format!("{error}; expected a duration such as 72h, or `{NEVER}`"))?;
         Ok(Self(Some(after)))
     }
 }

@@ -78,7 +78,7 @@ impl Endpoint {
     }
 
     /// Returns once the headers of a successful response have arrived.
-    async fn send(&self, request: RequestBuilder) -> Result<Response> {
+    pub async fn send(&self, request: RequestBuilder) -> Result<Response> {
         let response = self.in_time(request.send()).await?;
         if response.status().is_success() {
             return Ok(response);
@@ -118,6 +118,9 @@ impl Endpoint {
         let message = format!("{what} the {side} at {url}: {}", error.root_cause());
         if error.chain().any(is_certificate_error) {
             return Err(Error::Certificate(message));
+        }
+        if *side == Side::Server && *url != self.basin_url {
+            return Err(Error::Temporary(message + " (a separate basin URL needs HTTP/2)"));
         }
         Err(Error::Temporary(message))
     }

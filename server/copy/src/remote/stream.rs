@@ -13,7 +13,7 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, RequestBuilder};
 use serde::Serialize;
 
-use super::{Shared, escaped, if_found, with_json};
+use super::{BASIN_PLACEHOLDER, Shared, escaped, if_found, with_json};
 use crate::error::{Error, Result};
 use crate::records;
 
@@ -60,6 +60,13 @@ impl StreamApi {
             Some(id) => request.header(IMPORT_HEADER, id.to_string()),
             None => request,
         }
+    }
+
+    /// A request in the Durable Streams protocol.
+    pub fn durable_request(&self, method: Method) -> RequestBuilder {
+        let base = self.endpoint.basin_url.replace(BASIN_PLACEHOLDER, &self.basin);
+        let url = format!("{base}/b/{}/v1/stream/{}", self.basin, escaped(&self.name));
+        self.endpoint.client().request(method, url)
     }
 
     /// A request to the record routes, which can create streams. S2's API has no way to forbid that, so the stream's

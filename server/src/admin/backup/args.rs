@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
+use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::format::BackupId;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::admin::args::ReachArgs;
+use crate::times;
 
 /// Take, list, verify and prune backups
 ///
@@ -27,7 +28,8 @@ pub enum BackupCommand {
     ///
     /// The backup holds everything that was acknowledged before the command began. A node does the work, with
     /// its own credentials and file system, and copies only what the target lacks. Ctrl-C cancels the backup; the
-    /// next one reuses what was copied.
+    /// next one reuses what was copied. In a cluster, a directory is on the node that --node names, or else on the
+    /// node whose settings the command has.
     Create {
         /// Backup target; empty, or with backups of the same cluster
         #[arg(long, value_name = "URL")]
@@ -51,7 +53,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         target: Target,
         /// Verify the backup with this ID, or the newest that began at or before this time, such as
-        /// 2026-01-31T12:00:00Z [default: the newest]
+        /// 1h (ago) or '2026-01-31 12:00Z' [default: the newest]
         #[arg(long, value_name = "TIME|ID", value_parser = At::parse)]
         at: Option<At>,
         /// Directory for the temporary copy if TMPDIR is not writable
@@ -96,13 +98,14 @@ pub enum At {
 }
 
 impl At {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let time = OffsetDateTime::parse(text, &Rfc3339).ok();
-        let ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
-        let id = BackupId::parse(text).filter(|id| id.to_string() == text);
-        ms.map(Self::Time).or(id.map(Self::Id)).ok_or_else(|| {
-            "expected a backup ID, or a time with its UTC offset such as 2026-01-31T12:00:00Z".into()
-        })
+    pub fn parse(text: &str) -> anyhow::Result<Self> {
+        if let Some(id) = BackupId::parse(text).filter(|id| id.to_string() == text) {
+            return Ok(Self::Id(id));
+        }
+        times::require_offset(text)?;
+        times::past(text, Env::system().now_ms())?.map(Self::Time).context(
+            "expected a backup ID, or a time such as 1h (ago), '2026-01-31 12:00Z' or @1769860800000 (Unix milliseconds)",
+        )
     }
 }
 
@@ -114,15 +117,15 @@ mod tests {
     fn a_listed_time_or_id_selects_its_backup_and_a_time_without_offset_is_refused() {
         let ms = 1_769_860_800_123;
         assert_eq!(
-            At::parse(&millrace_api::json::Rfc3339(ms).to_string()),
-            Ok(At::Time(ms))
+            At::parse(&millrace_api::json::Rfc3339(ms).to_string()).unwrap(),
+            At::Time(ms)
         );
-        assert_eq!(At::parse("2026-01-31T13:00:00.123+01:00"), Ok(At::Time(ms)));
+        assert_eq!(At::parse("2026-01-31T13:00:00.123+01:00").unwrap(), At::Time(ms));
         let id = BackupId {
             number: 7,
             nonce: 0xabc,
         };
-        assert_eq!(At::parse(&id.to_string()), Ok(At::Id(id)));
+        assert_eq!(At::parse(&id.to_string()).unwrap(), At::Id(id));
         for bad in [
             "2026-01-31",
             "2026-01-31T12:00:00",

@@ -34,7 +34,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     pub target: Target,
     /// Restore the backup with this ID, or the newest that began at or before this time, such as
-    /// 2026-01-31T12:00:00Z [default: the newest]
+    /// 1h (ago) or '2026-01-31 12:00Z' [default: the newest]
     #[arg(long, value_name = "TIME|ID", value_parser = At::parse)]
     pub at: Option<At>,
     /// Restore only this basin, without access tokens and usage
@@ -188,10 +188,10 @@ fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String>
 }
 
 fn next_steps(config: &NodeConfig, restored: &Restored) -> String {
-    let mut text = "start `millrace server` with the same settings\n".to_owned();
+    let mut text = "start the node with the same settings\n".to_owned();
     if config.cluster.is_some() {
         text += "then start the other nodes with empty data directories, and add each with `millrace cluster add \
-                 --promote`; until then, this node has the only copy of the metadata\n";
+                 NODE HOST:PORT --promote`; until then, this node has the only copy of the metadata\n";
     }
     if config.store.is_none() && !restored.awaited_disks.is_empty() {
         let disks: Vec<String> = restored

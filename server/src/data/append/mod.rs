@@ -24,6 +24,7 @@ use millrace_api::proto::AppendInput;
 use millrace_api::s2s::put_message;
 use millrace_copy::error::Error;
 use millrace_server::admin::progress::Progress;
+use millrace_server::times;
 use serde_json::json;
 
 use self::input::{Batches, Input, Interrupts};
@@ -34,7 +35,7 @@ use super::args::StreamPath;
 use super::connection::{Connection, Stream};
 use super::cursor::Source;
 use super::failure::{Exit, Failure, Result, Retry, is_not_applied, patiently};
-use super::{confirm, count_of_records};
+use super::{confirm, count_of_records, note};
 
 /// Append lines, JSON records or a file to a stream
 ///
@@ -44,7 +45,7 @@ use super::{confirm, count_of_records};
 pub struct AppendArgs {
     /// The stream to append to
     #[arg(value_name = "BASIN/STREAM", value_parser = StreamPath::parse)]
-    stream: StreamPath,
+    pub stream: StreamPath,
 
     /// The file to read [default: standard input]
     file: Option<PathBuf>,
@@ -53,7 +54,8 @@ pub struct AppendArgs {
     #[arg(long)]
     format: Option<Format>,
 
-    /// Read records as `millrace read --json` writes them, and print the result as JSON
+    /// Read records as `millrace read --json` writes them, with timestamps in Unix milliseconds, and
+    /// print the result as JSON
     #[arg(long)]
     json: bool,
 
@@ -70,7 +72,7 @@ pub struct AppendArgs {
     fencing_token: Option<FencingToken>,
 
     #[command(flatten)]
-    connection: Connection,
+    pub connection: Connection,
 }
 
 pub async fn run(args: AppendArgs) -> Result<()> {
@@ -86,9 +88,14 @@ pub async fn run(args: AppendArgs) -> Result<()> {
     let stream = args.connection.stream(&args.stream).await?;
     let (mode, session) = patiently(async || Session::first(&stream).await).await?;
     let source = Source::new(&stream).await?;
+    if args.format.is_none() && !args.json && source.content_type.as_ref().is_some_and(|it| it.is_text()) {
+        note(
+            "millrace: warning: readers of a text stream join its records; pass --format text to keep line breaks",
+        );
+    }
     // Neither request is needed where the server would refuse the first batch.
-    rules.requires_json = match source.is_json {
-        Some(is_json) => is_json,
+    rules.requires_json = match &source.content_type {
+        Some(content_type) => content_type.is_json(),
         None => batches > 1 && patiently(async || stream.api.requires_json().await).await?,
     };
     rules.requires_timestamps = format == Format::Json && requires_timestamps(&stream).await?;
@@ -138,6 +145,7 @@ struct Appender {
     appended: Appended,
     retry: Retry,
     progress: Progress,
+    has_warned_of_seconds: bool,
 }
 
 #[derive(Default)]
@@ -189,6 +197,15 @@ impl Appender {
     }
 
     fn submit(&mut self, batch: Batch) -> Result<()> {
+        let mut timestamps = batch.records.iter().filter_map(|record| record.timestamp);
+        if !self.has_warned_of_seconds
+            && let Some(secs) = timestamps.find(|it| times::looks_like_seconds(*it))
+        {
+            self.has_warned_of_seconds = true;
+            self.progress.note(&format!(
+                "millrace: warning: timestamps are in milliseconds, so {secs} is in 1970; multiply seconds by 1000"
+            ));
+        }
         let records = batch.records.len() as u64;
         let input = AppendInput {
             records: batch.records,

@@ -21,6 +21,8 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 pub enum Format {
     /// Each line is the body of a record
     Lines,
+    /// Like `lines`, but each record keeps its line break
+    Text,
     /// Each line is a record as `millrace read --json` writes it
     Json,
     /// The whole input, byte for byte, is the body of one record
@@ -124,7 +126,7 @@ impl Parser {
                 .strip_suffix(b"\r\n")
                 .or(line.strip_suffix(b"\n"))
                 .unwrap_or(line),
-            Format::Whole => line,
+            Format::Text | Format::Whole => line,
         };
         let record = AppendRecord {
             body: Bytes::copy_from_slice(body),

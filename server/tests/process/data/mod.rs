@@ -1,6 +1,8 @@
 //! The data commands, as a shell runs them.
 
+mod config;
 mod input;
+mod prefix;
 mod proxies;
 
 use std::fs::File;
@@ -74,6 +76,17 @@ impl Shell {
 
     async fn ok(&self, script: &str) -> String {
         self.run(script).await.assert_ok().stdout
+    }
+
+    /// Each script must fail with its exit code and message.
+    async fn refuses(&self, failures: &[(&str, i32, &str)]) {
+        for (script, code, message) in failures {
+            assert_eq!(
+                self.run(script).await.assert_fails(message).code,
+                Some(*code),
+                "{script}"
+            );
+        }
     }
 
     /// Starts the program with a non-blocking pipe as its input. Its standard output goes to the file `name`.
@@ -205,6 +218,9 @@ async fn reads_start_and_stop_where_asked_and_hide_commands() {
         ("--from '10m ago'", "d"),
         ("--from 2999-01-01", ""),
         ("--until '10m ago'", "bc"),
+        ("--from @3000ms --until 1h", "c"),
+        ("--from '1970-01-01 00:01'", "d"),
+        ("--until 9999999999", "bcd"),
         ("--last 1", "d"),
         ("--last 2", "cd"),
         ("--last 99", "bcd"),
@@ -231,6 +247,14 @@ async fn reads_start_and_stop_where_asked_and_hide_commands() {
         .await
         .assert_prints("closed")
         .assert_prints("30d");
+    assert!(
+        shell
+            .run("$M read $S --from 1h --until 2h")
+            .await
+            .says("range is empty")
+    );
+    let in_seconds = r#"echo '{"timestamp":1769860800}' | $M append $B/t --json"#;
+    assert!(shell.run(in_seconds).await.assert_ok().says("milliseconds"));
 }
 
 #[tokio::test]
@@ -239,7 +263,7 @@ async fn each_kind_of_failure_has_its_exit_code() {
     shell
         .ok(r#"printf '{"body":"a"}\n{"level":1}\n' > bad; $M create $B/closed; $M close $B/closed"#)
         .await;
-    for (script, code, message) in [
+    let failures = [
         ("$M append $S bad --json", 2, "nothing was appended"),
         ("$M close $S", 3, "stream_not_found"),
         ("cat bad | $M append $S --json", 2, "including line 1"),
@@ -258,13 +282,21 @@ async fn each_kind_of_failure_has_its_exit_code() {
         ("$M append $S bad --fencing-token t", 4, "token mismatch"),
         ("$M append $B/closed bad", 4, "is closed"),
         ("$M list --token wrong", 5, "S2_ACCESS_TOKEN"),
-    ] {
-        assert_eq!(
-            shell.run(script).await.assert_fails(message).code,
-            Some(code),
-            "{script}"
-        );
-    }
+        ("$M read $S --until 1769860800000", 4, "--until @1769860800000"),
+        ("$M read $S --from 1769860800", 4, "--from @1769860800000"),
+        ("$M trim $S --before 1769860800", 4, "--before @1769860800000"),
+        (
+            "$M trim $S --before '2020-01-31 12:00'",
+            2,
+            "2020-01-31T12:00:00Z",
+        ),
+        (
+            "$M trim $S --before 1769860800 --token $($M token issue t --ops append,trim --url $S2_ACCOUNT_ENDPOINT)",
+            5,
+            "looks like a timestamp",
+        ),
+    ];
+    shell.refuses(&failures).await;
     let script =
         "$M create $S --if-not-exists; S2_BASIN_ENDPOINT=http:// $M read $S --url $S2_ACCOUNT_ENDPOINT";
     assert_eq!(shell.ok(script).await, "a\n");
@@ -392,6 +424,11 @@ async fn a_follower_continues_after_a_restore_only_if_it_has_read_no_lost_record
     shell.until_printed("ahead", "lost").await;
     let (mut intact, _) = shell.spawn("intact", "read $B/t --follow");
     shell.until_printed("intact", "kept").await;
+    let (mut by_prefix, _) = shell.spawn("prefix", "read $B --prefix --follow --last 0");
+    shell
+        .ok("until [ -s prefix ]; do echo x | $M append $B/u; sleep 0.1; done")
+        .await;
+    by_prefix.signal(Signal::STOP).unwrap();
     ahead.signal(Signal::STOP).unwrap();
     server.kill().await.unwrap();
     let restore = "$M restore --from file://$PWD/backups --data-dir node-data";
@@ -405,9 +442,11 @@ async fn a_follower_continues_after_a_restore_only_if_it_has_read_no_lost_record
     shell
         .ok("for s in $S $B/t; do seq 2 | $M append $s; $M close $s; done")
         .await;
-    ahead.signal(Signal::CONT).unwrap();
-    assert_eq!(ahead.exit().await.unwrap().code(), Some(1));
-    assert!(ahead.output().contains("restored"), "{}", ahead.output());
+    for follower in [&mut ahead, &mut by_prefix] {
+        follower.signal(Signal::CONT).unwrap();
+        assert_eq!(follower.exit().await.unwrap().code(), Some(1));
+        assert!(follower.output().contains("restored"), "{}", follower.output());
+    }
     assert!(intact.exit().await.unwrap().success(), "{}", intact.output());
     assert_eq!(shell.ok("cat ahead intact | xargs").await, "kept lost kept 1 2\n");
 }
@@ -514,6 +553,11 @@ async fn an_ephemeral_node_writes_no_file_and_ends_with_its_input() {
     let process = Process::spawn_with(&mut command, &scratch.path().join("log"), |it| it.stdin(input));
     let mut server = Server::ready(process.unwrap()).await.unwrap();
     server.logged("Ctrl-C").await.unwrap();
+    let banner = server.output();
+    assert!(
+        !banner.contains("WARN") && !banner.contains("Express"),
+        "{banner}"
+    );
     // The indented lines of the banner are its examples.
     let shell = Shell {
         scratch,

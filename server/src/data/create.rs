@@ -1,0 +1,206 @@
+//! `millrace create`. A stream with a content type or an expiry is created through the Durable Streams protocol.
+
+use clap::Args;
+use millrace_api::config::Patch;
+use millrace_api::durable::ContentType;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{Rfc3339, StreamReconfiguration};
+use millrace_copy::Name;
+use millrace_copy::error::{Error, Refusal};
+use millrace_copy::remote::with_json;
+use millrace_server::times;
+use millrace_server_base::env::Env;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::args::{StreamPath, described};
+use super::config::{ConfigArgs, seconds};
+use super::connection::{Connection, Stream};
+use super::describe::duration;
+use super::failure::{Exit, Failure, Result, at_most_once};
+use super::{confirm, note};
+
+/// Create a basin or a stream
+///
+/// A basin's configuration sets the defaults of its streams. If neither sets a retention, records are kept for
+/// 7 days, or forever in a stream with --content-type, --ttl or --expires-at. These three options cannot be
+/// changed later.
+#[derive(Args)]
+pub struct CreateArgs {
+    /// The basin or stream to create
+    #[arg(value_name = "BASIN[/STREAM]", value_parser = Name::parse)]
+    pub name: Name,
+
+    /// Succeed if it exists already, and leave it unchanged
+    #[arg(long)]
+    if_not_exists: bool,
+
+    /// For a stream: its media type, such as text/plain, or application/json to accept only JSON records
+    #[arg(long, value_name = "TYPE", value_parser = content_type)]
+    content_type: Option<ContentType>,
+
+    /// For a stream: delete it after this long without a read or an append, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "expires_at")]
+    ttl: Option<u64>,
+
+    /// For a stream: delete it at this time, such as 1h (from now) or '2036-01-31 12:00' (UTC)
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| times::future(text, Env::system().now_ms()))]
+    expires_at: Option<u64>,
+
+    #[command(flatten)]
+    config: ConfigArgs,
+
+    /// Print JSON output
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    pub connection: Connection,
+}
+
+fn content_type(text: &str) -> std::result::Result<ContentType, &'static str> {
+    ContentType::new(text.trim()).map_err(
+        |_| "expected a media type of at most 256 characters, such as application/json or text/plain",
+    )
+}
+
+pub async fn run(args: CreateArgs) -> Result<()> {
+    let is_durable = args.content_type.is_some() || args.ttl.is_some() || args.expires_at.is_some();
+    let is_new = match (StreamPath::of(&args.name), is_durable) {
+        (None, true) => {
+            return Err(
+                Exit::Invalid.because("--content-type, --ttl and --expires-at apply only to a stream")
+            );
+        }
+        (Some(path), true) => create_durable(&args, &path).await?,
+        (_, false) => create_plain(&args).await?,
+    };
+    let name = described(&args.name);
+    let mut text = match (is_new, args.expires_at) {
+        (false, _) => format!("{name} already exists"),
+        (true, None) => match args.ttl {
+            Some(secs) => format!("created {name}, which expires after {} idle", duration(secs)),
+            None => format!("created {name}"),
+        },
+        (true, Some(ms)) => {
+            let left = duration(ms.saturating_sub(Env::system().now_ms()).div_ceil(1000));
+            format!("created {name}, which expires at {}, in {left}", Rfc3339(ms))
+        }
+    };
+    if is_new {
+        text += &args.config.durations();
+    } else if !args.if_not_exists {
+        return Err(Exit::Conflict.because(text));
+    }
+    confirm(args.json, &json!({"created": is_new}), &text)
+}
+
+/// Returns whether the basin or stream is new.
+async fn create_plain(args: &CreateArgs) -> Result<bool> {
+    let Name { basin, stream } = &args.name;
+    // A change has the same JSON form as a configuration, in which null selects the default.
+    let body = match stream {
+        Some(stream) => json!({"stream": stream, "config": args.config.for_stream()?}),
+        None => json!({"basin": basin, "config": args.config.for_basin()}),
+    };
+    let endpoint = args.connection.endpoint().await?;
+    let request = || match stream {
+        Some(_) => endpoint.in_basin(basin, Method::POST, "streams"),
+        None => endpoint.account(Method::POST, "basins"),
+    };
+    match at_most_once(async || endpoint.fetch(with_json(request(), &body)).await).await {
+        Ok(_) => Ok(true),
+        Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => Ok(false),
+        Err(error) if error.is_held_by_forks() => Err(Exit::Conflict.because(Failure::from(error))),
+        Err(error) if error.is_being_deleted() => Err(Exit::Conflict.because(format!(
+            "{}; by default, the name is free again after about 10 seconds",
+            Failure::from(error)
+        ))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns whether the stream is new. The protocol's request takes no configuration, so a second one sets that.
+async fn create_durable(args: &CreateArgs, path: &StreamPath) -> Result<bool> {
+    let (mut change, no_change) = (args.config.for_stream()?, StreamReconfiguration::default());
+    // Clearing these would replace this protocol's defaults with those of S2's API.
+    if change.retention_policy == Patch::Clear {
+        change.retention_policy = Patch::Keep;
+    }
+    if change.delete_on_empty == Patch::Clear {
+        change.delete_on_empty = Patch::Keep;
+    }
+    let stream = args.connection.stream(path).await?;
+    if change == no_change {
+        return put(args, &stream).await;
+    }
+    let existing = stream.reconfigure(&no_change).await;
+    let differs = existing
+        .as_ref()
+        .is_ok_and(|config| !has_values(&json!(config), &json!(change)));
+    if let Err(error) = existing
+        && error.has_code(ErrorCode::PermissionDenied)
+    {
+        return Err(Exit::Denied.because(format!(
+            "{}; these options together need the reconfigure-stream permission, so nothing was created",
+            Failure::from(error)
+        )));
+    }
+    let is_new = put(args, &stream).await?;
+    let update = args.connection.command(&["update", &path.to_string()]);
+    let remedy = format!("pass the configuration options, such as --retention, to {update}");
+    if !is_new && differs {
+        note(&format!(
+            "millrace: warning: the stream has a different configuration; to change it, {remedy}"
+        ));
+    }
+    if is_new && let Err(failure) = stream.reconfigure(&change).await.map_err(Failure::from) {
+        return Err(failure.exit.because(format!(
+            "created stream {path}, but failed to configure it: {failure}; {remedy}"
+        )));
+    }
+    Ok(is_new)
+}
+
+/// Whether the configuration has every value that the change sets.
+fn has_values(config: &Value, change: &Value) -> bool {
+    match change {
+        Value::Object(fields) if !fields.is_empty() => fields
+            .iter()
+            .all(|(name, value)| has_values(&config[name], value)),
+        value => value.is_null() || value == config,
+    }
+}
+
+async fn put(args: &CreateArgs, stream: &Stream) -> Result<bool> {
+    let content_type = args.content_type.clone().unwrap_or_default().to_string();
+    let sent = at_most_once(async || {
+        let request = stream
+            .api
+            .durable_request(Method::PUT)
+            .header(CONTENT_TYPE, &content_type);
+        let request = match (args.ttl, args.expires_at) {
+            (Some(secs), _) => request.header("stream-ttl", secs),
+            (_, Some(ms)) => request.header("stream-expires-at", Rfc3339(ms).to_string()),
+            (None, None) => request,
+        };
+        stream.endpoint.send(request).await
+    });
+    match sent.await {
+        Ok(response) => Ok(response.status() == StatusCode::CREATED),
+        // Only the message tells this conflict from a name that forks hold.
+        Err(Error::Refused(Refusal {
+            error: Some(error), ..
+        })) if args.if_not_exists && error.message.starts_with("the stream already exists") => {
+            note(&format!("millrace: warning: {}", error.message));
+            Ok(false)
+        }
+        Err(error) if matches!(error.status(), Some(404 | 405)) && !error.is_not_found() => Err(Exit::Other
+            .because(format!(
+                "--content-type, --ttl and --expires-at need a server with the Durable Streams protocol: {}",
+                Failure::from(error)
+            ))),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,160 @@
+//! `millrace update`. It uses only routes that cannot create a basin or a stream.
+
+use clap::Args;
+use millrace_api::config::Patch;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{
+    BasinConfig, BasinReconfiguration, DeleteOnEmptyReconfiguration, RetentionPolicy, StreamConfig,
+    StreamReconfiguration,
+};
+use millrace_api::limits::RETENTION_AGE_DEFAULT_SECS;
+use millrace_copy::Name;
+use millrace_copy::remote::with_json;
+use millrace_server_base::env::Env;
+use reqwest::Method;
+use serde_json::json;
+
+use super::args::{StreamPath, described};
+use super::config::ConfigArgs;
+use super::connection::{Connection, Stream};
+use super::describe::{basin_config, duration, listed};
+use super::failure::{Exit, Result, at_most_once, patiently};
+use super::{confirm, note};
+
+/// Change a basin's or stream's configuration
+///
+/// Only the given options change. The value `default` resets one, and `=false` turns a switch off, as in
+/// --create-stream-on-append=false. Shortening a stream's retention deletes its older records. Changing a basin
+/// does not affect its existing streams.
+#[derive(Args)]
+pub struct UpdateArgs {
+    /// The basin or stream to change
+    #[arg(value_name = "BASIN[/STREAM]", value_parser = Name::parse)]
+    pub name: Name,
+
+    #[command(flatten)]
+    config: ConfigArgs,
+
+    // Options of `create`, which are parsed only to explain why they are refused.
+    #[arg(long, aliases = ["ttl", "expires-at"], hide = true)]
+    content_type: Vec<String>,
+
+    /// Shorten the retention even if the stream may have older records
+    #[arg(long)]
+    force: bool,
+
+    /// Print the new configuration as JSON
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    pub connection: Connection,
+}
+
+pub async fn run(args: UpdateArgs) -> Result<()> {
+    if !args.content_type.is_empty() {
+        return Err(Exit::Invalid.because(
+            "--content-type, --ttl and --expires-at are fixed when a stream is created; create a new stream instead",
+        ));
+    }
+    let change = args.config.for_basin();
+    if change == BasinReconfiguration::default() {
+        return Err(Exit::Invalid.because("nothing to update; pass an option such as --retention 30d"));
+    }
+    let mut text = format!("updated {}{}", described(&args.name), args.config.durations());
+    let config = if let Some(path) = StreamPath::of(&args.name) {
+        let change = args.config.for_stream()?;
+        json!(update_stream(&args.connection.stream(&path).await?, change, args.force).await?)
+    } else {
+        if change.default_stream_config != Patch::Keep || change.stream_cipher != Patch::Keep {
+            text += "; its existing streams keep their configuration";
+        }
+        let (endpoint, path) = (
+            args.connection.endpoint().await?,
+            format!("basins/{}", args.name.basin),
+        );
+        let request = || with_json(endpoint.account(Method::PATCH, &path), &change);
+        let config: BasinConfig = at_most_once(async || endpoint.call(request()).await).await?;
+        json!(config)
+    };
+    confirm(args.json, &json!({"updated": true, "config": config}), &text)
+}
+
+async fn update_stream(
+    stream: &Stream,
+    mut change: StreamReconfiguration,
+    force: bool,
+) -> Result<StreamConfig> {
+    if change.retention_policy == Patch::Clear || change.delete_on_empty == Patch::Clear {
+        resolve_defaults(stream, &mut change)
+            .await
+            .map_err(|failure| match failure.exit {
+                Exit::Denied => Exit::Denied.because(format!(
+                    "failed to look up the default: {failure}; pass a value instead"
+                )),
+                _ => failure,
+            })?;
+    }
+    let shortened = match change.retention_policy {
+        Patch::Set(RetentionPolicy::Age(secs)) if secs < retention_secs(stream).await? => secs,
+        _ => return Ok(stream.reconfigure(&change).await?),
+    };
+    let age = duration(shortened);
+    if !force && may_have_older_records(stream, shortened).await? {
+        return Err(Exit::Conflict.because(format!(
+            "the stream may have records older than {age}, so nothing was changed; pass --force to delete them"
+        )));
+    }
+    let config = stream.reconfigure(&change).await?;
+    note(&format!(
+        "millrace: warning: records older than {age} will be deleted"
+    ));
+    Ok(config)
+}
+
+/// Goes by the stream's age, because a read could create the stream or renew its TTL.
+async fn may_have_older_records(stream: &Stream, secs: u64) -> Result<bool> {
+    let info = match listed(stream).await {
+        Err(failure) if failure.exit == Exit::Denied => None,
+        info => info?,
+    };
+    Ok(info.is_none_or(|info| {
+        let age_secs = Env::system().now_ms().saturating_sub(info.created_at.0) / 1000;
+        age_secs >= secs && info.summary.is_none_or(|it| it.records > 0)
+    }))
+}
+
+/// Makes `default` mean what a new stream of the same kind would get.
+async fn resolve_defaults(stream: &Stream, change: &mut StreamReconfiguration) -> Result<()> {
+    let info = listed(stream).await?;
+    let is_durable = info.as_ref().is_some_and(|it| it.durable.content_type.is_some());
+    if is_durable && change.delete_on_empty == Patch::Clear {
+        change.delete_on_empty = Patch::Set(DeleteOnEmptyReconfiguration {
+            min_age_secs: Patch::Set(0),
+        });
+    }
+    if change.retention_policy != Patch::Clear {
+        return Ok(());
+    }
+    let basin = basin_config(&stream.endpoint, &stream.path.basin).await?;
+    let defaults = basin.default_stream_config.unwrap_or_default();
+    change.retention_policy = Patch::Set(defaults.retention_policy.unwrap_or(if is_durable {
+        RetentionPolicy::Infinite {}
+    } else {
+        RetentionPolicy::Age(RETENTION_AGE_DEFAULT_SECS)
+    }));
+    Ok(())
+}
+
+/// `u64::MAX` if it is infinite, or the token may not see it.
+async fn retention_secs(stream: &Stream) -> Result<u64> {
+    let config = match patiently(async || stream.api.config().await).await {
+        Err(error) if error.has_code(ErrorCode::PermissionDenied) => return Ok(u64::MAX),
+        config => config?,
+    };
+    Ok(match config.retention_policy {
+        None => RETENTION_AGE_DEFAULT_SECS,
+        Some(RetentionPolicy::Age(secs)) => secs,
+        Some(RetentionPolicy::Infinite {}) => u64::MAX,
+    })
+}

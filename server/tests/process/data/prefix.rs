@@ -1,0 +1,107 @@
+//! `read --prefix`.
+
+use http::StatusCode;
+
+use super::{QUICK_DELETION, RECREATE, Shell, is_session};
+
+#[tokio::test]
+async fn a_prefix_selects_streams_and_labels_their_lines() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    let script = r#"
+        printf '{"timestamp":%d000,"body":"%s"}\n' 1 a 3 b | $M append $B/p/1 --json
+        printf '{"timestamp":%d000,"body":"%s"}\n' 2 c 4 'd\ne' | $M append $B/p/2 --json
+        $M close $B/p/1; $M create $B/p/empty
+        $M read $B --prefix --json | $M append $B/q --json
+        $M token issue no-summaries --ops list-streams,read --url $S2_ACCOUNT_ENDPOINT > token"#;
+    shell.ok(script).await;
+    for (options, expected) in [
+        ("", "1:a 1:b 2:c 2:d 2:e "),
+        ("--last 1", "1:b 2:d 2:e "),
+        ("--count 3 --follow", "1:a 1:b 2:c "),
+        ("--count 3 --token $(cat token)", "1:a 1:b 2:c "),
+        ("--from @2s --until @4s", "1:b 2:c "),
+        ("--from 1h", ""),
+    ] {
+        let printed = shell
+            .ok(&format!(r"$M read $B/p/ --prefix {options} | tr '\t\n' ': '"))
+            .await;
+        assert_eq!(printed.replace("test-basin/p/", ""), expected, "{options}");
+    }
+    assert_eq!(
+        shell.run("$M read $B --prefix --json --count 1").await.json()["stream"],
+        "p/1"
+    );
+    assert_eq!(shell.ok("$M read $B/q --raw").await, "abcd\ne");
+    shell
+        .refuses(&[
+            ("$M read $B/p/", 3, "add --prefix"),
+            ("$M read $B", 2, "add --prefix"),
+            ("$M read $B --prefix --from 1", 2, "give a time"),
+            (
+                "$M read $B/p/ --prefix --json --commands | $M append $B/q --json --commands",
+                2,
+                "several streams",
+            ),
+        ])
+        .await;
+    let ran = shell
+        .run_with_race(
+            "read $B/p/ --prefix --count 1",
+            is_session,
+            "$M delete $B/p/1",
+            None,
+        )
+        .await;
+    assert_eq!(ran.stdout, "test-basin/p/2\tc\n");
+    assert!(ran.assert_ok().says("p/1 was deleted"));
+}
+
+#[tokio::test]
+async fn a_stream_that_cannot_be_read_does_not_hold_up_the_others() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell.ok("seq 2 | $M append $B/b; echo 3 | $M append $B/c").await;
+    let (follow, status) = (
+        "read $B --prefix --follow --last 1 --count 3",
+        Some(StatusCode::BAD_GATEWAY),
+    );
+    let ran = shell
+        .run_with_race(follow, is_session, "echo 4 | $M append $B/b", status)
+        .await;
+    assert_eq!(
+        ran.assert_ok().stdout.replace("test-basin/", ""),
+        "c\t3\nb\t2\nb\t4\n"
+    );
+
+    let script = "
+        $M update $B --cipher aegis-256
+        echo secret | $M append $B/a --encryption-key $(head -c 32 /dev/zero | base64)
+        $M read $B --prefix";
+    let ran = shell.run(script).await;
+    assert_eq!((ran.code, ran.stdout.lines().count()), (Some(2), 4), "{ran:?}");
+}
+
+#[tokio::test]
+async fn a_followed_prefix_survives_expiry_recreation_and_a_restart() {
+    let (shell, node, server) = Shell::start(&QUICK_DELETION).await;
+    shell
+        .ok(r"$M update $B --create-stream-on-read; printf 'old\nlast\n' | $M append $S")
+        .await;
+    let (mut follower, _) = shell.spawn("out", "read $B --prefix --follow --last 1 --count 6");
+    shell.until_printed("out", "'.*last'").await;
+    server.stop().await.unwrap();
+    let _server = node.start().await.unwrap();
+    shell
+        .ok("$M create $B/idle --ttl 2s; echo next | $M append $S")
+        .await;
+    shell.until_printed("out", "'.*next'").await;
+    shell.ok(RECREATE).await;
+    shell.until_printed("out", "'.*3'").await;
+    shell
+        .ok("while [ $($M list $B/idle) ]; do sleep 0.1; done; echo new | $M append $B/a")
+        .await;
+    assert!(follower.exit().await.unwrap().success(), "{}", follower.output());
+    assert_eq!(
+        shell.ok("cut -d/ -f2 out | xargs").await,
+        "s last s next s 1 s 2 s 3 a new\n"
+    );
+}
