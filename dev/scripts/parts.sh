@@ -265,7 +265,7 @@ part_systemd() { ## The Debian package and the deploy, backup and runbook pages 
   dev/scripts/sandbox.sh true
   use_server
   strip -o "$work/millrace" "$MILLRACE_BIN"
-  DPKG_DEB_COMPRESSOR_LEVEL=0 dev/scripts/dist/build.sh "$work/millrace" "$work/dist" deb
+  DPKG_DEB_COMPRESSOR_TYPE=none dev/scripts/dist/build.sh "$work/millrace" "$work/dist" deb
   server/tests/systemd/run.sh "$work"/dist/*.deb "$@"
 }
 
