@@ -256,6 +256,34 @@ class DocsTest(unittest.TestCase):
         pages = ["README.md", "docs/start/quickstart.md", "docs/reference/http-api.md"]
         run_examples("\n".join((ROOT / page).read_text() for page in pages))
 
+    def test_readme_works_in_two_terminals(self) -> None:
+        """In a private network, so that the ports are the README's own."""
+        isolated = ["unshare", "--map-root-user", "--net", "--pid", "--kill-child"]
+        if subprocess.run([*isolated, "ip", "link"], check=False, capture_output=True).returncode:
+            self.skipTest("needs user namespaces and iproute2")
+        s3_server = Path(subprocess.check_output([ROOT / "dev/scripts/s3-server.sh", "path"], text=True).strip())
+        _, follow, bucket, cluster, failover = (block.code for block in blocks((ROOT / "README.md").read_text()))
+        # The S3 server names sockets in /tmp after its port, which must therefore be unique even in this network.
+        bucket = bucket.replace("8333", str(28000 + os.getpid() % 1000 * 4))
+        steps = """ip link set lo up
+        serve() {
+          : > log; setsid bash -ec "$2" >> log 2>&1 & server=$!
+          until [ "$(grep -c 'listening http' log)" = "$1" ]; do kill -0 $server; sleep 0.1; done
+        }
+        trap 'cat log >&2' EXIT
+        serve 1 "$1"; eval "$2"; kill -9 -$server
+        serve 3 "$3"; eval "$4"
+        """
+        home = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="millrace-docs.")))
+        (home / "dev").symlink_to(ROOT / "dev")
+        (home / "bin").mkdir()
+        (home / "bin/millrace").symlink_to(MILLRACE)
+        env = environment(home) | {"MILLRACE_CACHE": str(s3_server.parents[2])}
+        command = [*isolated, "bash", "-ec", steps, "-", bucket, follow, cluster, failover]
+        ran = subprocess.run(command, cwd=home, env=env, check=False, capture_output=True, timeout=HANG_SECONDS)
+        records = re.findall(rb"(?m)^\w+$", ran.stdout)
+        self.assertEqual((ran.returncode, records), (0, b"hello world before after".split()), ran.stderr.decode())
+
     def test_programs_store_their_records_again_on_a_second_run(self) -> None:
         pages = [*sorted((ROOT / "docs/start").glob("*.md")), ROOT / "docs/guides/resumable-ai-responses.md"]
         text = "\n".join(page.read_text() for page in pages)
@@ -339,7 +367,7 @@ def load_tests(_loader: unittest.TestLoader, suite: unittest.TestSuite, _pattern
         name, text = page.relative_to(ROOT), page.read_text()
         found = list(blocks(text))
         if page.name == "runbooks.md":
-            continue  # Its examples need several machines: server/tests/runbooks runs all of them.
+            continue  # Its examples need several machines: server/tests/systemd runs all of them.
         if any(block.runnable for block in found):
             suite.addTest(case(f"examples in {name}", partial(run_examples, text)))
         for block in found:
