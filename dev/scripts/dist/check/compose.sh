@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Both Compose files, run by Compose against a private Podman service.
+# The image under a private Podman: by itself, and with both Compose files.
 
 # Podman's bridges, firewall rules and published ports stay in a network of their own.
 [ "${2:-}" = isolated ] || exec unshare --net --mount bash "$0" "$1" isolated
@@ -27,26 +27,46 @@ network_config_dir = "$work/networks"
 CONF
 export CONTAINERS_CONF=$work/containers.conf DOCKER_HOST=unix://$work/podman.sock
 podman=(podman --root "$work/storage" --runroot "$work/run" --storage-driver vfs)
-clean_up() { "${podman[@]}" rm --all --force --time 0 > /dev/null; }
+podman() { command "${podman[@]}" "$@"; }
+clean_up() { podman rm --all --force --time 0 > /dev/null; }
 
 archive=$(artifact "millrace-*-image-$arch.tar")
-"${podman[@]}" load --quiet --input "$archive" > /dev/null
-MILLRACE_IMAGE=millrace:$("${podman[@]}" images --format '{{.Tag}}')
+podman load --quiet --input "$archive" > /dev/null
+MILLRACE_IMAGE=millrace:$(podman images --format '{{.Tag}}')
 export MILLRACE_IMAGE
-"${podman[@]}" system service --time 0 "$DOCKER_HOST" >> log 2>&1 &
+env "${podman[@]}" system service --time 0 "$DOCKER_HOST" >> log 2>&1 &
 node=$!
 eventually test -S podman.sock
+
+# serves NAME PORT ARGUMENTS...: replaces the container, which must become healthy and reachable from outside.
+serves() {
+  clean_up
+  podman run --detach --name node --read-only --cap-drop ALL -v "$1:/data" -p "127.0.0.1:8080:$2" "${@:3}" > /dev/null
+  eventually podman exec node millrace health
+  exercise "$1"
+}
+echo insecure > .curlrc
+CURL_HOME=$work url=https://127.0.0.1:8080 serves tls 8080 -e MILLRACE_TLS_SELF=true "$MILLRACE_IMAGE"
+url=http://127.0.0.1:8080
+serves no-arguments 8080 "$MILLRACE_IMAGE"
+echo 'http-addr = "0.0.0.0:7000"' > node.toml
+serves address-in-a-file 7000 -v "$work/node.toml:/node.toml" -e MILLRACE_CONFIG=/node.toml "$MILLRACE_IMAGE"
+remedy=$(podman run --rm --timeout 60 "$MILLRACE_IMAGE" lite 2>&1 || true)
+serves lite-with-the-printed-remedy 80 --sysctl "$(grep -o 'net\.ipv4\S*=0' <<< "$remedy")" "$MILLRACE_IMAGE" lite
+serves dev 8080 "$MILLRACE_IMAGE" dev
+expect "$(eval "$(podman logs node 2>> log | grep '^  .*podman exec')" | tail -n 1)" hello
+clean_up
 
 compose() { "${program[@]}" --file "$repo/deploy/compose/$file" "$@" < /dev/null 2>> log; }
 
 # on SERVICE COMMAND...: unlike `compose exec`, leaves no Podman process waiting for minutes afterwards.
-on() { "${podman[@]}" exec "$(compose ps --quiet "$1")" "${@:2}" 2>> log; }
+on() { podman exec "$(compose ps --quiet "$1")" "${@:2}" 2>> log; }
 
 # Podman runs health checks by itself only under systemd.
 up() {
   compose up --detach --no-build --pull never
   for id in $(compose ps --all --quiet); do
-    eventually "${podman[@]}" healthcheck run "$id"
+    eventually podman healthcheck run "$id"
   done
 }
 

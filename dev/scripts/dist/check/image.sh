@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The container image, with a read-only root and no capabilities.
+# The image as deployments of `s2 lite` run it, read-only and without capabilities. compose.sh runs its other commands.
 
 # The S3 and DNS servers get a network of their own. The first is downloaded beforehand.
 if [ "${2:-}" != isolated ]; then
@@ -33,35 +33,13 @@ run() {
   start_container bundle
 }
 
-# As a container engine creates a volume.
-cp -a bundle/rootfs/data volume
-url=http://127.0.0.1:8080
-run volume /usr/local/bin/millrace server
-exercise server
-expect "$(awk '/^(Uid|CapEff):/ { print $2 }' "/proc/$(cat pid)/status" | xargs)" '65532 0000000000000000'
-inside millrace health > /dev/null
-status=0
-inside millrace health http://127.0.0.1:1 2> /dev/null || status=$?
-expect "$status" 1
-stop_container TERM
-
-run volume /usr/local/bin/millrace server
-eventually inside millrace health
-has server
-echo "ok: restart"
-stop_container TERM
-
 url=http://127.0.0.1:80
-run . /usr/local/bin/millrace lite
-exercise lite-without-a-volume
-inside millrace health "$url" > /dev/null
-stop_container TERM
-
 run . ./s2 lite
 exercise lite-by-the-entry-point-of-s2
+expect "$(awk '/^(Uid|CapEff):/ { print $2 }' "/proc/$(cat pid)/status" | xargs)" '65532 0000000000000000'
+expect "$(inside millrace health http://127.0.0.1:1 2> /dev/null || echo $?)" 1
 stop_container TERM
 
-rm -r volume
 mkdir volume
 run 'volume | .process.user = {uid: 0, gid: 0}' lite --local-root /data
 exercise lite-as-root-by-its-link
