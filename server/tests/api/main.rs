@@ -11,6 +11,7 @@ mod linear;
 mod permissions;
 mod rules;
 mod sdk;
+mod test_server;
 mod transport;
 
 use cell as node;

@@ -1,6 +1,8 @@
 //! What an operator can set: by flag, by environment (`MILLRACE_*`), by TOML file, in this order of precedence, over
 //! the defaults of the command.
 
+#![allow(rustdoc::bare_urls, reason = "doc comments here are also the help text")]
+
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -847,6 +849,11 @@ impl Settings {
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = text_file::read(path).map_err(|cause| ConfigError::unreadable(path, cause))?;
         secrets::parse_settings(path, &text)
+    }
+
+    /// Parses the text of a config file.
+    pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
+        secrets::parse_settings(Path::new("settings"), text)
     }
 }
 
