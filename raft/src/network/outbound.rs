@@ -13,6 +13,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use tokio::time::Instant;
 
 use super::{Call, Followed, Peer, Pieces, Transfers, Transport, TransportError};
 use crate::codec::{DecodeError, rpc};
@@ -27,6 +28,9 @@ type Offered = openraft::alias::SnapshotOf<TypeConfig, Arc<Snapshot>>;
 
 /// About 4 MB/s. Any connection between members should be faster.
 const BYTES_PER_MS_MIN: usize = 4096;
+
+/// A success does not reset it, because a busy peer misses some heartbeats and answers others.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Makes a [`Link`] for each member that the consensus talks to.
 #[derive(Clone)]
@@ -50,7 +54,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             blocking: self.blocking,
             followed: self.followed.clone(),
             transfers: self.transfers.clone(),
-            is_failing: false,
+            failure_logged_at: None,
         }
     }
 }
@@ -64,8 +68,7 @@ pub struct Link {
     blocking: Blocking,
     followed: Followed,
     transfers: Transfers,
-    /// A failure was logged, and no call has succeeded since.
-    is_failing: bool,
+    failure_logged_at: Option<Instant>,
 }
 
 impl Link {
@@ -94,12 +97,15 @@ impl Link {
             not_sent(error)
         })?;
         let answer = decode(&answer).inspect_err(|error| self.log_failure(error));
-        self.is_failing = answer.is_err();
         answer.map_err(not_understood)
     }
 
     fn log_failure(&mut self, error: &dyn std::fmt::Display) {
-        if !std::mem::replace(&mut self.is_failing, true) {
+        if self
+            .failure_logged_at
+            .is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL)
+        {
+            self.failure_logged_at = Some(Instant::now());
             tracing::warn!(node = %self.first.node, %error, "a Raft request to a peer failed");
         }
     }
