@@ -1,9 +1,11 @@
 //! `millrace dev`: a node or a local cluster with default settings, and examples of its use.
 
+#![allow(rustdoc::bare_urls, reason = "doc comments here are also the help text")]
+
 use std::io::{self, IsTerminal};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::{env, thread};
+use std::path::PathBuf;
+use std::thread;
 
 use anyhow::Context;
 use bytesize::ByteSize;
@@ -11,12 +13,12 @@ use clap::Args;
 use millrace_server::output;
 use millrace_server_base::cgroup;
 use millrace_server_node::config::{
-    AuthMode, DATA_DIR_DEFAULT, FinalizeAfter, HTTP_ADDR_DEFAULT, MemoryLimit, MetadataMode, Settings,
+    AuthMode, Cors, DATA_DIR_DEFAULT, FinalizeAfter, HTTP_ADDR_DEFAULT, MemoryLimit, MetadataMode, Settings,
     TlsConfig, parse_addr, parse_memory,
 };
 
 use crate::serve::{self, Mode};
-use crate::{dev_cluster, memory};
+use crate::{banner, container, dev_cluster, memory};
 
 #[derive(Args)]
 pub struct DevArgs {
@@ -167,7 +169,10 @@ impl From<DevArgs> for Settings {
     }
 }
 
-pub fn run(args: DevArgs) -> anyhow::Result<()> {
+pub fn run(mut args: DevArgs) -> anyhow::Result<()> {
+    if !args.ephemeral {
+        args.http_addr = args.http_addr.or_else(container::http_addr);
+    }
     if args.ephemeral && !io::stdin().is_terminal() {
         thread::spawn(exit_at_end_of_input);
     }
@@ -205,7 +210,7 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
     serve::init_logging(&settings, Mode::Dev)?;
     let token_file = settings.root_token_file.clone();
     let config = serve::resolve(settings, Mode::Dev)?;
-    let (scheme, unsigned) = (serve::scheme(&config.tls), config.tls == TlsConfig::SelfSigned);
+    let (scheme, has_tls) = (serve::scheme(&config.tls), config.tls != TlsConfig::Off);
     let data_dir = config.data_dir.clone().unwrap_or_else(|| "memory".into());
     let token_file = config
         .auth
@@ -213,14 +218,19 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
         .then(|| token_file.unwrap_or_else(|| data_dir.join("root-token")));
     let basin_domain = config.basin_domain.clone();
     let console = config.console;
+    let is_open = token_file.is_none() && config.cors == Cors::AnyOrigin;
     serve::run(config, Mode::Dev, async { Ok(()) }, |addr| {
         output::announce(&format!("data in {}", data_dir.display()));
-        print_examples(&format!("{scheme}://{addr}"), unsigned, token_file.as_deref());
+        let addr = serve::reachable(addr);
+        banner::print_examples(&format!("{scheme}://{addr}"), has_tls, token_file.as_deref());
         if let Some(domain) = basin_domain {
-            print_browser_example(scheme, &domain, addr.port());
+            banner::print_browser_example(scheme, &domain, addr.port());
         }
         if console {
             output::announce(&format!("\nConsole: {scheme}://{addr}/console"));
+        }
+        if is_open {
+            banner::print_open_access();
         }
         output::announce("\nPress Ctrl-C to stop the node.");
     })
@@ -251,51 +261,6 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
         let store = args.store.as_deref();
         dev_cluster::run(args.nodes, &data_dir, store, &further, http_addr, stop).await
     })
-}
-
-/// Prints commands that work when they are pasted into another terminal.
-pub fn print_examples(url: &str, unsigned: bool, token_file: Option<&Path>) {
-    let mut exports = Vec::new();
-    exports.extend(directory_missing_from_path().map(|dir| format!("PATH={}:\"$PATH\"", quoted(&dir))));
-    if url != format!("http://{HTTP_ADDR_DEFAULT}") || env::var_os("S2_ACCOUNT_ENDPOINT").is_some() {
-        exports.push(format!("S2_ACCOUNT_ENDPOINT={url} S2_BASIN_ENDPOINT={url}"));
-    }
-    exports.extend(unsigned.then(|| "S2_SSL_NO_VERIFY=true".to_owned()));
-    exports.extend(token_file.map(|file| format!("S2_ACCESS_TOKEN=\"$(cat {})\"", quoted(file))));
-    let exports: String = exports.iter().map(|it| format!("  export {it}\n")).collect();
-    output::announce(&format!(
-        "
-In another terminal:
-{exports}  millrace create my-basin --create-stream-on-append
-  echo hello | millrace append my-basin/greetings
-  millrace read my-basin/greetings"
-    ));
-}
-
-/// The directory of this program, unless the shell finds it by name.
-fn directory_missing_from_path() -> Option<PathBuf> {
-    let program = env::current_exe().ok()?;
-    let found =
-        env::split_paths(&env::var_os("PATH")?).find_map(|dir| dir.join("millrace").canonicalize().ok());
-    program
-        .parent()
-        .filter(|_| found.as_ref() != Some(&program))
-        .map(Path::to_owned)
-}
-
-/// The absolute path as one word of a shell command.
-fn quoted(path: &Path) -> String {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
-}
-
-fn print_browser_example(scheme: &str, domain: &str, port: u16) {
-    output::announce(&format!(
-        r#"
-In a browser:
-  new EventSource("{scheme}://my-basin.{domain}:{port}/v1/streams/my-stream/records?seq_num=0")
-    .addEventListener("batch", (event) => console.log(JSON.parse(event.data).records))"#
-    ));
 }
 
 #[cfg(test)]

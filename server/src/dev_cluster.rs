@@ -4,7 +4,7 @@
 //! restarted, so that one can watch what the others do.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
@@ -15,6 +15,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
+
+use crate::serve::{DEV_LOG, reachable};
+use crate::{banner, container};
 
 /// The cluster port of a node is its HTTP port plus this.
 const CLUSTER_PORT_DISTANCE: u16 = 1000;
@@ -27,6 +30,28 @@ struct Node {
     number: u16,
     http: SocketAddr,
     process: Child,
+}
+
+/// Exists while a node serves. A node that fails to start leaves the file of a running one alone.
+struct PidFile {
+    path: PathBuf,
+    content: String,
+}
+
+impl PidFile {
+    fn write(&self) {
+        if let Err(error) = std::fs::write(&self.path, &self.content) {
+            tracing::warn!(path = %self.path.display(), %error, "failed to write the process ID");
+        }
+    }
+}
+
+impl Drop for PidFile {
+    fn drop(&mut self) {
+        if std::fs::read_to_string(&self.path).is_ok_and(|content| content == self.content) {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
 }
 
 /// Runs until `stop`, or until every node has ended. Each node gets the `further` arguments.
@@ -48,6 +73,10 @@ pub async fn run(
         u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
         first_http.port()
     );
+    // Otherwise the other nodes would wait for the one that failed, and the examples would reach another server.
+    for addr in (0..nodes).map(|distance| at(first_http, distance)) {
+        std::net::TcpListener::bind(addr).with_context(|| format!("failed to listen on {addr}"))?;
+    }
     create_private(data_dir).with_context(|| format!("failed to create {}", data_dir.display()))?;
     let data_dir = std::fs::canonicalize(data_dir)?;
     let stored = stored(nodes, &data_dir, store);
@@ -64,11 +93,18 @@ pub async fn run(
     announce(
         &running,
         &data_dir,
-        at(first_http, CLUSTER_PORT_DISTANCE),
+        at(reachable(first_http), CLUSTER_PORT_DISTANCE),
         token_file,
     );
     if further.iter().any(|argument| argument == "--console=true") {
-        output::announce(&format!("Console: http://{first_http}/console\n"));
+        output::announce(&format!("Console: http://{}/console\n", reachable(first_http)));
+    }
+    if token_file.is_none()
+        && !further
+            .iter()
+            .any(|it| it == "--no-cors" || it.starts_with("--cors-origins="))
+    {
+        banner::print_open_access();
     }
     if stored.iter().any(|argument| argument == "none") {
         output::announce(
@@ -113,7 +149,7 @@ fn start(
     lines: &mpsc::Sender<String>,
 ) -> anyhow::Result<Node> {
     let http = at(first_http, number - 1);
-    let cluster = |number: u16| at(first_http, CLUSTER_PORT_DISTANCE + number - 1);
+    let cluster = |number: u16| at(reachable(first_http), CLUSTER_PORT_DISTANCE + number - 1);
     let peers: Vec<String> = (1..=nodes).map(|n| format!("{n}={}", cluster(n))).collect();
     let mut process =
         Command::new(std::env::current_exe().context("failed to locate the millrace executable")?)
@@ -129,7 +165,11 @@ fn start(
             .arg("--data-dir")
             .arg(data_dir.join(format!("node-{number}")))
             .args(arguments)
-            .args(["--log", "warn,openraft=error"])
+            // The first node to start cannot connect to the others yet, and the exit of a node is reported here.
+            .args([
+                "--log",
+                &format!("{DEV_LOG},millrace_raft::grpc::channel=error,millrace_raft::network=error"),
+            ])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -137,11 +177,15 @@ fn start(
             .spawn()
             .with_context(|| format!("failed to start node {number}"))?;
     if let (Some(stdout), Some(stderr)) = (process.stdout.take(), process.stderr.take()) {
-        tokio::spawn(until_ended(number, stdout, stderr, lines.clone()));
+        let pid_file = PidFile {
+            path: data_dir.join(format!("node-{number}.pid")),
+            content: format!("{}\n", process.id().context("the node has no process ID")?),
+        };
+        tokio::spawn(until_ended(number, stdout, stderr, lines.clone(), pid_file));
     }
     Ok(Node {
         number,
-        http,
+        http: reachable(http),
         process,
     })
 }
@@ -173,14 +217,27 @@ async fn until_ended(
     stdout: impl AsyncRead + Unpin,
     stderr: impl AsyncRead + Unpin,
     lines: mpsc::Sender<String>,
+    pid_file: PidFile,
 ) {
-    tokio::join!(pass_on(number, stdout, &lines), pass_on(number, stderr, &lines));
+    tokio::join!(
+        pass_on(number, stdout, &lines, &pid_file),
+        pass_on(number, stderr, &lines, &pid_file)
+    );
+    drop(pid_file);
     let _ = lines.send(format!("[node {number}] exited")).await;
 }
 
-async fn pass_on(number: u16, output: impl AsyncRead + Unpin, lines: &mpsc::Sender<String>) {
+async fn pass_on(
+    number: u16,
+    output: impl AsyncRead + Unpin,
+    lines: &mpsc::Sender<String>,
+    pid_file: &PidFile,
+) {
     let mut output = BufReader::new(output).lines();
     while let Ok(Some(line)) = output.next_line().await {
+        if line.starts_with("listening ") {
+            pid_file.write();
+        }
         if lines.send(format!("[node {number}] {line}")).await.is_err() {
             return;
         }
@@ -207,16 +264,19 @@ fn announce(nodes: &[Node], data_dir: &Path, cluster: SocketAddr, token_file: Op
         ));
     }
     if let Some(first) = nodes.first() {
-        crate::dev::print_examples(&format!("http://{}", first.http), false, token_file);
+        banner::print_examples(&format!("http://{}", first.http), false, token_file);
         output::announce(&format!(
-            r#"
-Every node serves every stream. Check cluster health with:
-  millrace cluster status --cluster {CLUSTER} --cluster-plain --node {cluster}
-
-Kill a node to test failover. Ctrl-C stops all nodes; run the same command again to restart them.
-"#
+            "\nEvery node serves every stream. Check cluster health with:\n  \
+             {} cluster status --cluster {CLUSTER} --cluster-plain --node {cluster}",
+            banner::program("")
         ));
     }
+    if nodes.len() >= 3 && !container::is_image() {
+        // Not the first node, which the examples connect to.
+        let pid = banner::cat(&data_dir.join("node-2.pid"));
+        output::announce(&format!("Test failover with:\n  kill -9 $({pid})"));
+    }
+    output::announce("\nCtrl-C stops all nodes; run the same command again to restart them.\n");
 }
 
 #[cfg(test)]
@@ -226,7 +286,13 @@ mod tests {
     #[tokio::test]
     async fn the_end_of_a_node_is_told_once_and_last() {
         let (lines, mut printed) = mpsc::channel(8);
-        until_ended(2, &b""[..], &b"no room\n"[..], lines).await;
+        let running = tempfile::NamedTempFile::new().unwrap();
+        let pid_file = PidFile {
+            path: running.path().into(),
+            content: "7\n".into(),
+        };
+        until_ended(2, &b""[..], &b"no room\n"[..], lines, pid_file).await;
+        assert_eq!(std::fs::read(running.path()).unwrap(), b"");
         let mut all = Vec::new();
         printed.recv_many(&mut all, 8).await;
         assert_eq!(all, ["[node 2] no room", "[node 2] exited"]);

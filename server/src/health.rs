@@ -1,15 +1,19 @@
 //! `millrace health`: a health check for containers, which have neither a shell nor curl.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use millrace_api::printable;
 use millrace_server::output;
-use millrace_server_node::config::{HTTP_ADDR_DEFAULT, parse_addr};
+use millrace_server_node::config::{HTTP_ADDR_DEFAULT, Settings, parse_addr};
 use reqwest::redirect::Policy;
 use url::Url;
+
+use crate::container;
+use crate::serve::reachable;
 
 /// Check whether a node is serving
 ///
@@ -17,56 +21,123 @@ use url::Url;
 /// Needs no access token. Intended for container health checks.
 #[derive(Args)]
 pub struct HealthArgs {
-    /// URL of the node [default: plain HTTP at MILLRACE_HTTP_ADDR, otherwise http://127.0.0.1:8080]
+    /// URL of the node [default: the node on this machine, with or without TLS]
     ///
-    /// Without a path, /health is requested. The other health endpoints are /readyz and /livez.
+    /// Without a path, /health is requested. The other health endpoints are /readyz and /livez. The default
+    /// address comes from the container's command line, MILLRACE_HTTP_ADDR or --config, or else is 127.0.0.1:8080.
     url: Option<String>,
+
+    /// Config file of the node on this machine
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG")]
+    config: Option<PathBuf>,
 
     /// How long to wait for the answer
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
     timeout: Duration,
 
-    /// Do not verify the node's TLS certificate
+    /// Do not verify the node's TLS certificate; implied without a URL
     #[arg(long)]
     insecure: bool,
 }
 
 pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
-    let listen = std::env::var("MILLRACE_HTTP_ADDR").ok();
-    let url = target(args.url.as_deref(), listen.as_deref())?;
-    probe(url, args.timeout, args.insecure).await?;
+    match &args.url {
+        Some(url) => probe(target(url)?, args.timeout, args.insecure)
+            .await
+            .map_err(with_tls_remedy)?,
+        None => {
+            let listen = std::env::var("MILLRACE_HTTP_ADDR").ok();
+            let addr = local_addr(&container::command_line(), listen.as_deref(), args.config)?;
+            probe_local(reachable(addr), args.timeout).await?;
+        }
+    }
     output::print("healthy\n")
 }
 
-/// The URL to request: the given one, or that of a local node that listens on `listen`.
-fn target(given: Option<&str>, listen: Option<&str>) -> anyhow::Result<Url> {
-    let text = match (given, listen) {
-        (Some(given), _) => given.to_owned(),
-        (None, Some(listen)) => {
-            let addr = parse_addr(listen).map_err(anyhow::Error::msg);
-            let addr = addr.with_context(|| format!("invalid MILLRACE_HTTP_ADDR {listen:?}"))?;
-            format!("http://{}", reachable(addr))
-        }
-        (None, None) => format!("http://{HTTP_ADDR_DEFAULT}"),
+fn with_tls_remedy(error: anyhow::Error) -> anyhow::Error {
+    let message = format!("{error:#}");
+    let remedies = [
+        (
+            "invalid peer certificate",
+            "set SSL_CERT_FILE to its CA certificate, or pass --insecure",
+        ),
+        ("invalid HTTP version", "if the node uses TLS, use https://"),
+        ("corrupt message", "if the node does not use TLS, use http://"),
+    ];
+    match remedies.iter().find(|(symptom, _)| message.contains(symptom)) {
+        Some((_, remedy)) => anyhow::anyhow!("{message}; {remedy}"),
+        None => error,
+    }
+}
+
+/// Where a node listens that has this command line, value of MILLRACE_HTTP_ADDR and config file.
+fn local_addr(
+    command: &[String],
+    listen: Option<&str>,
+    config: Option<PathBuf>,
+) -> anyhow::Result<SocketAddr> {
+    let flag = |name: &str| {
+        command
+            .iter()
+            .skip_while(|word| *word != name)
+            .nth(1)
+            .map(String::as_str)
     };
-    let url = Url::parse(&text).ok();
+    if let Some(listen) = flag("--http-addr").or(listen) {
+        let addr = parse_addr(listen).map_err(anyhow::Error::msg);
+        return addr.with_context(|| format!("invalid MILLRACE_HTTP_ADDR {listen:?}"));
+    }
+    match flag("--config")
+        .map(PathBuf::from)
+        .or(config)
+        .map(|path| Settings::from_file(&path))
+    {
+        Some(Ok(Settings {
+            http_addr: Some(addr),
+            ..
+        })) => return Ok(addr),
+        // The default address may be another node's.
+        Some(Err(error)) => return Err(error.into()),
+        _ => {}
+    }
+    let mut subcommands = command.iter().filter_map(|word| word.rsplit('/').next());
+    if subcommands.find(|word| ["lite", "server", "dev"].contains(word)) != Some("lite") {
+        return Ok(HTTP_ADDR_DEFAULT);
+    }
+    let has_tls = command.iter().any(|word| word.starts_with("--tls-"))
+        || std::env::var_os("MILLRACE_TLS_CERT").is_some()
+        || std::env::var("MILLRACE_TLS_SELF").is_ok_and(|it| ["true", "1", "yes", "on"].contains(&&*it));
+    let port = flag("--port").and_then(|port| port.parse::<u16>().ok());
+    let port = port.unwrap_or(if has_tls { 443 } else { 80 });
+    Ok((Ipv4Addr::LOCALHOST, port).into())
+}
+
+/// Tries TLS if the node accepts a connection but does not answer plain HTTP. Its certificate is not verified, because
+/// that names the public host, and the request contains no secret.
+async fn probe_local(addr: SocketAddr, timeout: Duration) -> anyhow::Result<()> {
+    match probe(target(&format!("http://{addr}"))?, timeout, true).await {
+        Err(error)
+            if error
+                .downcast_ref::<reqwest::Error>()
+                .is_some_and(|it| !it.is_connect()) =>
+        {
+            probe(target(&format!("https://{addr}"))?, timeout, true).await
+        }
+        plain => plain,
+    }
+}
+
+fn target(text: &str) -> anyhow::Result<Url> {
+    let url = Url::parse(text).ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
     let mut url = url.with_context(|| {
-        let shown = printable::without_userinfo(&text);
+        let shown = printable::without_userinfo(text);
         format!("invalid URL {shown:?}: expected http://HOST:PORT or https://HOST:PORT")
     })?;
     if url.path() == "/" {
         url.set_path("/health");
     }
     Ok(url)
-}
-
-fn reachable(listen: SocketAddr) -> SocketAddr {
-    match listen {
-        SocketAddr::V4(addr) if addr.ip().is_unspecified() => (Ipv4Addr::LOCALHOST, addr.port()).into(),
-        SocketAddr::V6(addr) if addr.ip().is_unspecified() => (Ipv6Addr::LOCALHOST, addr.port()).into(),
-        _ => listen,
-    }
 }
 
 async fn probe(url: Url, timeout: Duration, insecure: bool) -> anyhow::Result<()> {
@@ -116,27 +187,47 @@ mod tests {
     const PATIENT: Duration = Duration::from_secs(60);
 
     fn url(scheme: &str, addr: SocketAddr) -> Url {
-        target(Some(&format!("{scheme}://{addr}")), None).unwrap()
+        target(&format!("{scheme}://{addr}")).unwrap()
     }
 
     #[test]
-    fn the_url_defaults_to_the_health_endpoint_of_the_local_node() {
-        for (given, listen, expected) in [
-            (None, None, "http://127.0.0.1:8080/health"),
-            (None, Some("0.0.0.0:81"), "http://127.0.0.1:81/health"),
-            (None, Some("[::]:81"), "http://[::1]:81/health"),
-            (None, Some("127.0.0.2:81"), "http://127.0.0.2:81/health"),
-            (Some("https://a.example"), Some("?"), "https://a.example/health"),
-            (Some("http://a.example/readyz"), None, "http://a.example/readyz"),
+    fn the_address_follows_the_settings_of_the_local_node() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "http-addr = '0.0.0.0:83'").unwrap();
+        for (command, listen, has_file, expected) in [
+            ("", None, false, "127.0.0.1:8080"),
+            ("", Some("[::]:81"), false, "[::1]:81"),
+            ("", Some("127.0.0.2:81"), true, "127.0.0.2:81"),
+            ("", None, true, "127.0.0.1:83"),
+            (
+                "millrace server --http-addr 0.0.0.0:82",
+                Some("0.0.0.0:81"),
+                true,
+                "127.0.0.1:82",
+            ),
+            ("millrace server --data-dir /lite", None, false, "127.0.0.1:8080"),
+            ("init -- millrace lite", None, false, "127.0.0.1:80"),
+            ("/bin/lite --tls-self", None, false, "127.0.0.1:443"),
+            ("millrace lite --port 84", None, false, "127.0.0.1:84"),
         ] {
-            assert_eq!(target(given, listen).unwrap().as_str(), expected);
+            let words: Vec<_> = command.split(' ').map(str::to_owned).collect();
+            let addr = local_addr(&words, listen, has_file.then(|| file.path().into()));
+            assert_eq!(reachable(addr.unwrap()).to_string(), expected, "{command}");
         }
-        for (given, listen, expected) in [
-            (Some("localhost:80"), None, "invalid URL \"localhost:80\""),
-            (Some("\u{1b}"), None, r#"invalid URL "\u{1b}""#),
-            (None, Some("80"), "invalid MILLRACE_HTTP_ADDR \"80\""),
+        local_addr(&[], None, Some("/missing.toml".into())).unwrap_err();
+        let error = local_addr(&[], Some("80"), None).unwrap_err();
+        assert_eq!(error.to_string(), "invalid MILLRACE_HTTP_ADDR \"80\"");
+    }
+
+    #[test]
+    fn a_url_without_a_path_means_the_health_endpoint() {
+        assert_eq!(target("https://a.example").unwrap().path(), "/health");
+        assert_eq!(target("http://a.example/readyz").unwrap().path(), "/readyz");
+        for (given, expected) in [
+            ("localhost:80", "invalid URL \"localhost:80\""),
+            ("\u{1b}", r#"invalid URL "\u{1b}""#),
         ] {
-            let error = target(given, listen).unwrap_err().to_string();
+            let error = target(given).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
     }
@@ -154,7 +245,9 @@ mod tests {
         let node = node.await.unwrap();
         let url = url("https", node.http_addr());
         probe(url.clone(), PATIENT, true).await.unwrap();
-        probe(url, PATIENT, false).await.unwrap_err();
+        let untrusted = with_tls_remedy(probe(url, PATIENT, false).await.unwrap_err());
+        assert!(untrusted.to_string().ends_with("--insecure"), "{untrusted}");
+        probe_local(node.http_addr(), PATIENT).await.unwrap();
         node.run(async {}).await;
     }
 

@@ -1,6 +1,6 @@
 //! Runs a node in this process, for `millrace dev`, `millrace server` and `millrace lite`.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::Context;
 use millrace_server::output;
@@ -14,7 +14,10 @@ use millrace_server_node::node::{Ended, Node, NodeError};
 use millrace_server_node::telemetry;
 use tokio_util::sync::CancellationToken;
 
-use crate::{memory, misplaced, open_files, otel, signals};
+use crate::{memory, misplaced, once, open_files, otel, signals};
+
+/// The log filter of `millrace dev`, whose banner replaces the warning about CORS.
+pub const DEV_LOG: &str = "warn,openraft=error,millrace_server_node::node::warnings::cors=off";
 
 /// The command that runs the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +29,7 @@ pub enum Mode {
 
 pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
     let default = match mode {
-        Mode::Dev => "warn",
+        Mode::Dev => DEV_LOG,
         Mode::Server | Mode::Lite => "info,openraft=warn,object_store=warn",
     };
     if mode == Mode::Lite {
@@ -83,7 +86,7 @@ pub fn run(
         let interrupt = CancellationToken::new();
         let mut start = Node::start_unless(config, env, interrupt.clone());
         let node = tokio::select! {
-            node = &mut start => node.context("failed to start the node")?,
+            node = &mut start => node.map_err(start_failure)?,
             () = &mut stop => {
                 // Storage that is down can keep a start waiting; nothing was accepted yet.
                 if !has_to_leave {
@@ -93,14 +96,32 @@ pub fn run(
                 return match start.await {
                     Ok(node) => outcome(node.run(async {}).await),
                     Err(NodeError::Interrupted) => Ok(()),
-                    Err(error) => Err(error).context("failed to start the node"),
+                    Err(error) => Err(start_failure(error)),
                 };
             }
         };
-        announce(&format!("{scheme}://{}", node.http_addr()), express);
+        announce(&format!("{scheme}://{}", node.http_addr()));
+        if !express && mode != Mode::Dev {
+            output::announce("Express is not configured; all streams are served as Standard");
+        }
         serving(node.http_addr());
         outcome(node.run(stop).await)
     })
+}
+
+/// Adds the remedy for a file that the node cannot use. RocksDB and the stores report that only as text.
+fn start_failure(error: NodeError) -> anyhow::Error {
+    let error = anyhow::Error::new(error).context("failed to start the node");
+    let message = once::said_once(&error);
+    let remedy = if message.contains("Read-only file system") {
+        "Under systemd, add ReadWritePaths=DIR under [Service] with `systemctl edit millrace`. In a container, mount a \
+         volume there"
+    } else if message.contains("Permission denied") && !message.contains("failed to listen") {
+        "The node's user must be able to read its settings, and own its data. If a command ran as root, use `chown -R`"
+    } else {
+        return error;
+    };
+    anyhow::anyhow!("{message}. {remedy}")
 }
 
 fn outcome(ended: Ended) -> anyhow::Result<()> {
@@ -112,6 +133,15 @@ fn outcome(ended: Ended) -> anyhow::Result<()> {
 
 pub fn scheme(tls: &TlsConfig) -> &'static str {
     if *tls == TlsConfig::Off { "http" } else { "https" }
+}
+
+/// The address at which this machine reaches a node that listens on `listen`.
+pub fn reachable(listen: SocketAddr) -> SocketAddr {
+    match listen {
+        SocketAddr::V4(addr) if addr.ip().is_unspecified() => (Ipv4Addr::LOCALHOST, addr.port()).into(),
+        SocketAddr::V6(addr) if addr.ip().is_unspecified() => (Ipv6Addr::LOCALHOST, addr.port()).into(),
+        _ => listen,
+    }
 }
 
 /// The environment of a real process. Its release is named after the build's commit, if that is known.
@@ -138,11 +168,8 @@ pub fn stop_signal(mode: Mode) -> anyhow::Result<impl Future<Output = ()>> {
 }
 
 /// Prints that the node serves. Scripts wait for this line.
-fn announce(url: &str, express: bool) {
+fn announce(url: &str) {
     // Whoever sees this line finds the warnings of the start in the log.
     output::flush();
     output::announce(&format!("listening {url}"));
-    if !express {
-        output::announce("Express is not configured; all streams are served as Standard");
-    }
 }

@@ -9,7 +9,7 @@ use millrace_server_node::config::{ConfigError, Settings};
 use millrace_server_node::node;
 
 use crate::serve::{self, Mode};
-use crate::{Cli, exit_with};
+use crate::{Cli, container, exit_with};
 
 pub const AFTER_HELP: &str = "These are the common settings. Run `millrace server --help` for all of them.";
 pub const AFTER_LONG_HELP: &str = "\
@@ -52,8 +52,18 @@ pub fn with_file(given: &Settings, file: Option<&Path>) -> Result<Settings, Conf
 }
 
 pub fn run(args: ServerArgs) -> anyhow::Result<()> {
-    let settings = with_file(&args.settings, args.config.as_deref())?;
+    let mut settings = with_file(&args.settings, args.config.as_deref())?;
     serve::init_logging(&settings, Mode::Server)?;
+    if let (None, Some(addr)) = (settings.http_addr, container::http_addr()) {
+        // Only the image's default command. Others may rely on loopback, as a sidecar without authentication does.
+        if args.config.is_none() && std::env::args_os().filter(|it| it != "--check").count() == 2 {
+            settings.http_addr = Some(addr);
+        } else {
+            tracing::warn!(
+                "the node listens on loopback, which a published port does not reach; set --http-addr {addr}"
+            );
+        }
+    }
     let config = serve::resolve(settings, Mode::Server)?;
     if !args.check {
         return serve::run(config, Mode::Server, async { Ok(()) }, |_| ());

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use millrace_api::printable;
+use millrace_server::shell::quoted;
 use millrace_wal::{StoreEnvOptions, open_url};
 
 use super::location::Location;
@@ -118,13 +119,4 @@ fn flags<const N: usize>(flags: [(&str, Option<String>); N]) -> String {
         .into_iter()
         .filter_map(|(name, value)| Some(format!(" {name} {}", quoted(&value?))));
     given.collect()
-}
-
-fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._=-".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", printable::line(word).replace('\'', r"'\''"))
-    }
 }

@@ -112,7 +112,7 @@ pub enum NodeError {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("failed to listen on {addr}: {cause}")]
+    #[error("failed to listen on {addr}: {cause}{}", port::remedy(.addr, .cause))]
     Listen { addr: SocketAddr, cause: std::io::Error },
     #[error(transparent)]
     Init(#[from] InitError),

@@ -58,3 +58,13 @@ impl Port {
         })
     }
 }
+
+/// The end of the message for a failure to listen.
+pub(super) fn remedy(addr: &std::net::SocketAddr, cause: &std::io::Error) -> &'static str {
+    if cause.kind() == ErrorKind::PermissionDenied && addr.port() < 1024 {
+        ". Ports below 1024 need a privilege: choose another port (for `lite`, --port 8080), or start the container \
+         with --sysctl net.ipv4.ip_unprivileged_port_start=0"
+    } else {
+        ""
+    }
+}

@@ -92,10 +92,12 @@ fn remedy(name: &str) -> &'static str {
         "store_lost" => {
             "Do not restart the node. Stop what deletes objects from the store, and restore them or a backup."
         }
-        "zone_foreign" => "Restore the replica store, or replace it with `millrace cluster zones replace`.",
+        "zone_foreign" => {
+            "Restore the replica store, or replace it with `millrace cluster zones replace ZONE`."
+        }
         "zone_lacks" => "Check the log for repair errors. Stop no other node until the repair has finished.",
         "member_silent" => {
-            "Restart the node or fix its network. If it is gone for good, run `millrace cluster remove`."
+            "Restart the node or fix its network. If it is gone for good, run `millrace cluster remove NODE`."
         }
         "member_behind" => "Check the network, and the free disk space on this member and on the leader.",
         "channel_unserved" => {

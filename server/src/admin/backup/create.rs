@@ -21,6 +21,9 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
     if url.starts_with('/') {
         bail!("--to must be a URL; for this directory, use file://{url}");
     }
+    if !url.contains(':') {
+        bail!("--to must be a URL such as file:///DIR or s3://BUCKET/PREFIX (got {url:?})");
+    }
     let console = Console::new(reach.json);
     let mut reach = reach.clone();
     // A directory means this machine's. Another node must not step in, even if this one is down.

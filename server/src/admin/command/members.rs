@@ -191,6 +191,6 @@ fn lacks(seen: &Seen, node: u64) -> Option<String> {
         (_, Some(lag)) if lag > CAUGHT_UP_LAG_MAX => Some(format!("it is {lag} log entries behind")),
         (State::Joining, Some(_)) => Some("it has replicated the log but has not registered yet".into()),
         (_, None) => Some("it has not responded to the leader yet".into()),
-        (other, _) => Some(format!("it is {}", state(other))),
+        (other, _) => Some(format!("its state is {}", state(other))),
     }
 }

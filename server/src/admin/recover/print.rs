@@ -132,7 +132,7 @@ pub fn ending(report: &Report, outcome: Outcome) -> String {
 fn next_steps(report: &Report) -> Vec<String> {
     let mut lines = vec![format!(
         "Recovered: node {} is a cluster of one. Start it, add nodes with new IDs (`millrace cluster add \
-         --promote`), and restart any frontends.",
+         NODE HOST:PORT --promote`), and restart any frontends.",
         report.node
     )];
     lines.push("Until then, this node has the only copy of the metadata.".into());
