@@ -70,7 +70,7 @@ test("joined text is followed and searched across records", async ({ ui, page, c
 
 test("joined text is bounded, and paging loses no character or match", async ({ ui, page, cluster, api, stream }) => {
   const { route, append } = await create(api, stream.basin);
-  const filler = "some words\n".repeat(20_000);
+  const filler = `${"some words ".repeat(9)}\n`.repeat(2000);
   const last = `${filler}${numbers(0, 201).map((n) => `needle ${n}`)}`;
   await ui.open(cluster, `${route}?follow=1`);
   await expect(ui.live).toHaveText("Live");
