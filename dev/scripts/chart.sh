@@ -1,60 +1,37 @@
 #!/usr/bin/env bash
-# Tests the Helm chart on a real Kubernetes control plane, with its pods run by runc: see deploy/helm/tests/chart_test.py.
+# Tests the Helm chart and docs/operate/kubernetes.md on three kubelets: see deploy/helm/tests/chart_test.py.
 #
 #   dev/scripts/chart.sh PROGRAM [TEST…]      TEST is a class or Class.method of that file; default: all
 #
-# Needs root, runc, socat and iproute2. Helm, Kubernetes and etcd are installed from conda-forge into the cache on first
-# use, with micromamba. Everything runs in its own network, mount and process namespaces, and ends with this script.
+# Needs `dev/scripts/deps.sh chart`. Helm, Kubernetes, etcd and CoreDNS are installed from conda-forge into the cache on
+# first use. The cluster runs in dev/scripts/sandbox.sh. Exits with 77 and the reason if this machine cannot run it.
 set -euo pipefail
-root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+scripts=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
-packages=(kubernetes-helm=4.2.0 kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16)
+packages=(kubernetes-helm=4.2.0 kubernetes-{server,node,client}"=1.34.3" etcd=3.4.16 coredns=1.8.4)
 cache="${MILLRACE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/millrace}"
 tools="$cache/kubernetes-$(echo "${packages[*]}" | sha256sum | cut -c 1-12)"
 
-die() { echo "chart.sh: $*" >&2; exit 1; }
-
-if [ "${1:-}" = --inside ]; then
-  work=$2
-  shift 2
-  ip link set lo up
-  mkdir -p /run/netns
-  mount -t tmpfs tmpfs /run/netns
-  # The server also has sockets in /tmp that are named after its port, which other runs share.
-  port=$((23000 + RANDOM % 500 * 5))
-  "$root/dev/scripts/s3-server.sh" up "$work/s3" "$port"
-  trap '"$root/dev/scripts/s3-server.sh" down "$work/s3"' EXIT
-  "$root/dev/scripts/s3-server.sh" wait "$work/s3"
-  # Each pod relays its own 127.0.0.1:8333 to this socket.
-  socat "UNIX-LISTEN:$work/s3.sock,fork,backlog=128" "TCP:127.0.0.1:$port,nodelay" 2> /dev/null &
-  cd "$work"
-  PATH="$tools/bin:$PATH" python3 -B "$root/deploy/helm/tests/chart_test.py" --verbose --failfast "$@"
-  exit
-fi
+skip() { echo "$*"; exit 77; }
 
 [ $# -ge 1 ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
-[ -x "$1" ] || die "$1 is not a program"
-[ "$(id -u)" -eq 0 ] || die "run this as root: it creates namespaces and containers"
-for tool in runc socat ip openssl; do
-  command -v "$tool" > /dev/null || die "$tool is missing; on Debian, install runc, socat, iproute2 and openssl"
-done
+"$scripts/sandbox.sh" true
+unshare --user true || skip "needs user namespaces"
 if [ ! -e "$tools/installed" ]; then
-  command -v micromamba > /dev/null || die "micromamba is missing; it is needed to install ${packages[*]}"
+  command -v micromamba > /dev/null || skip "needs micromamba"
   micromamba create --yes --quiet --prefix "$tools" --override-channels --channel conda-forge "${packages[@]}"
   touch "$tools/installed"
 fi
-"$root/dev/scripts/s3-server.sh" path > /dev/null
+"$scripts/s3-server.sh" path > /dev/null
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/millrace-chart.XXXXXX")
+# The S3 server has sockets in /tmp that are named after its ports.
+port=$((23000 + RANDOM % 500 * 5))
 finish() {
-  local status=$?
-  if [ -n "$(jobs -pr)" ]; then
-    kill -KILL "$!"
-    sleep 2
-  fi
-  # The containers have ended with their process namespace. Their control groups remain.
-  find /sys/fs/cgroup -maxdepth 6 -type d -name "${work##*/}-*" -prune -exec rmdir {} + || true
-  if [ "$status" -eq 0 ]; then
+  local status=$? offset
+  [ -z "$(jobs -pr)" ] || { kill $!; wait $!; } || true
+  for offset in {0..3} {10000..10003}; do rm -f /tmp/seaweedfs-*-$((port + offset)).sock; done
+  if [[ $status =~ ^(0|77|130)$ ]]; then
     rm -rf "$work"
   else
     find "$work" -mindepth 1 -maxdepth 1 ! -name logs -exec rm -rf {} +
@@ -62,8 +39,19 @@ finish() {
   fi
 }
 trap finish EXIT
+trap 'trap "" INT TERM HUP; exit 130' INT TERM HUP
+[ "$(stat -f -c %T "$work")" != overlayfs ] || skip "needs a TMPDIR that is not on overlayfs"
 mkdir "$work/logs"
-"$root/dev/scripts/dist/root.sh" "$1" "$work/image"
-shift
-unshare --net --pid --mount-proc --kill-child "$root/dev/scripts/chart.sh" --inside "$work" "$@" &
-wait "$!"
+"$scripts/dist/build.sh" "$1" "$work/images" image > /dev/null
+cd "$work"
+
+# The image that holds a pod's namespaces.
+buildah=(buildah --root "$work/storage" --runroot "$work/run" --storage-driver vfs)
+pause=$("${buildah[@]}" from scratch)
+"${buildah[@]}" copy --quiet "$pause" "$(realpath "$(command -v catatonit)")" /pause
+"${buildah[@]}" config --entrypoint '["/pause", "-P"]' "$pause"
+"${buildah[@]}" commit --quiet "$pause" docker-archive:images/pause.tar:localhost/pause:1 > /dev/null
+
+S3_PORT=$port PATH="$tools/bin:$PATH" "$scripts/sandbox.sh" \
+  python3 -B "$scripts/../../deploy/helm/tests/chart_test.py" --verbose --failfast "${@:2}" &
+wait $!

@@ -12,14 +12,12 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from kube import api, run, until
-from kubelet import endpoints
+from kube import HOST, api, endpoints, run, until
 
 GROUP, VERSION = "external.metrics.k8s.io", "v1beta1"
 ROOT = f"/apis/{GROUP}/{VERSION}"
 SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
-# The bridge of the pods: endpoints may not be on loopback.
-HOST, PORT = "10.244.0.1", 8443
+PORT = 8443
 
 
 def samples(ip: str, metric: str) -> list[float]:
@@ -38,8 +36,7 @@ class Handler(BaseHTTPRequestHandler):
         if found := re.fullmatch(rf"{ROOT}/namespaces/([\w-]+)/(\w+)", url.path):
             namespace, metric = found.groups()
             job = urllib.parse.parse_qs(url.query)["labelSelector"][0].removeprefix("job=")
-            ips = [ip for service, ip, _ in endpoints() if service == f"{job}.{namespace}"]
-            values = [value for ip in ips for value in samples(ip, metric)]
+            values = [value for ip in endpoints(namespace, job) for value in samples(ip, metric)]
             item = {"metricName": metric, "timestamp": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
             items = [item | {"value": f"{max(values):.0f}"}] if values else []
             body = {"kind": "ExternalMetricValueList", "apiVersion": f"{GROUP}/{VERSION}", "items": items}

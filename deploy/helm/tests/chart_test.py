@@ -1,53 +1,57 @@
 """Tests of the Helm chart. Run them with `make chart`.
 
-The API server, controllers and scheduler are real, and enforce restricted Pod Security. kubelet.py runs the pods.
+They run the commands of the manual and of Helm's notes on real kubelets, under restricted Pod Security.
 """
 
 import json
 import re
+import shutil
 import time
 import unittest
 from pathlib import Path
 from typing import Any
 
 import kube
+import pods
 from adapter import external_metrics, samples
-from kube import api, run, until
-from kubelet import Kubelet, secret
-from release import CHART, Release
+from kube import MACHINES, api, run, secret, until
+from release import CHART, Release, bucket
 
-kubelet: Kubelet
+ZONES = ["zone-1", "zone-2", "zone-3"]
 
 
 def setUpModule() -> None:
-    global kubelet
     kube.start()
-    kubelet = Kubelet()
-
-
-def bucket(prefix: str) -> str:
-    return f"s3://test/{prefix}?endpoint=http://127.0.0.1:8333&region=us-east-1"
+    pods.start()
 
 
 class Case(unittest.TestCase):
     def tearDown(self) -> None:
-        self.assertEqual(kubelet.faults, [])
+        self.assertEqual(pods.faults, {})
 
-    def install(self, release: Release, pods: int, token: str = "millrace-root-token") -> None:
+    def install(self, release: Release, count: int, token: str = "millrace-root-token") -> None:
         release.apply()
-        release.wait(pods)
+        release.wait(count)
         release.log_in(token)
         release.check()
 
     def upgrade(self, release: Release, **changes: Any) -> None:
         """Replaces every pod under writes."""
         before, nodes = release.pods(), release.values.get("nodes", 1)
-        with release.writing() as ready:
-            release.apply(settings={"cache-bytes": 16 << 20}, **changes)
+        release.values |= {"settings": {"cache-bytes": 16 << 20}, **changes}
+        up = pods.nodes_up[release.namespace] = []
+        with release.writing():
+            release.shell(release.manual("Upgrade"))
             release.wait(len(before))
-        self.assertEqual(min(ready), nodes - 1)
-        self.assertFalse(set(before.values()) & set(release.pods().values()))
+        self.assertEqual(min(up), nodes - 1)
+        self.assertFalse({pod.uid for pod in before.values()} & set(pods.current))
+        release.values["image"]["tag"] = "NEW"
         release.check()
+
+    def follow_notes(self, release: Release) -> None:
+        # The user leaves port-forward running in another terminal.
+        background = r"\g<0> &> forward.log &\ntrap 'kill $!' EXIT\nuntil grep Forwarding forward.log; do sleep 1; done"
+        self.assertIn('"body":"hello"', release.shell(re.sub(".*port-forward.*", background, release.notes())))
 
     def refused(self, release: Release, message: str, **changes: Any) -> None:
         with self.assertRaisesRegex(RuntimeError, message):
@@ -133,9 +137,14 @@ class Values(Case):
 
 class Standalone(Case):
     def test_on_a_volume(self) -> None:
-        release = Release(kubelet, "volume")
-        self.install(release, 1)
+        release = Release("volume")
+        # The machines already have the image.
+        release.shell(re.sub("docker .*", "", release.manual("Kubernetes")))
+        self.follow_notes(release)
+        release.log_in()
         self.upgrade(release)
+        release.shell("helm rollback millrace")
+        release.wait(1)
         release.token = release.operate("token issue app --basins =chart-test").strip()
         release.check()
         release.uninstall()
@@ -145,14 +154,14 @@ class Standalone(Case):
         release.uninstall()
 
     def test_on_a_bucket_alone(self) -> None:
-        release = Release(kubelet, "alone", store=bucket("alone"), metadata="store")
+        release = Release("alone", store=bucket("alone"), metadata="store")
         self.install(release, 1)
+        self.follow_notes(release)
         self.assertEqual(release.kubectl("get", "pvc", "-o", "name"), "")
         self.upgrade(release)
         release.token = release.operate("token issue app --basins =chart-test").strip()
         (pod,) = release.pods().values()
-        pod.kill()
-        release.kubectl("delete", "pod", pod.name)
+        pod.destroy()
         release.wait(1)
         release.check()
         self.refused(release, 'metadata from "store" to "disk"', metadata="disk")
@@ -173,9 +182,11 @@ class Standalone(Case):
             api("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "POST", definition)
         values: dict[str, Any] = {"tls": {"existingSecret": "tls"}, "ipv6": True}
         values |= {name: {"enabled": True} for name in ("serviceMonitor", "prometheusRule", "grafanaDashboard")}
-        release = Release(kubelet, "tls", store=bucket("tls"), **values)
-        release.add_secret("tls", **certificate("millrace.tls.svc"))
+        release = Release("tls", store=bucket("tls"), **values)
+        release.shell("deploy/cluster-certificates.sh certs node=millrace.tls.svc")
+        release.shell("kubectl create secret tls tls --cert=certs/node.pem --key=certs/node.key")
         self.install(release, 1)
+        self.follow_notes(release)
         self.upgrade(release)
         monitor = json.loads(release.kubectl("get", "servicemonitor/millrace", "-o", "json"))["spec"]
         labels = ",".join(f"{key}={value}" for key, value in monitor["selector"]["matchLabels"].items())
@@ -196,11 +207,11 @@ class Standalone(Case):
 
 class Cluster(Case):
     def test_on_own_disks(self) -> None:
-        release = Release(kubelet, "disks", nodes=3, frontends={"enabled": True, "minReplicas": 1})
+        release = Release("disks", nodes=3, frontends={"enabled": True, "minReplicas": 1})
         self.install(release, 4)
         self.healthy(release)
         nodes = json.loads(release.operate("cluster nodes --json"))
-        self.assertEqual(sorted(node["zone"] for node in nodes if node["voter"]), ["a", "b", "c"])
+        self.assertEqual(sorted(node["zone"] for node in nodes if node["voter"]), ZONES)
 
         # The upgrade also renews the certificate, so old and new ones meet.
         old = secret("disks", "millrace-cluster-tls-1")
@@ -208,24 +219,25 @@ class Cluster(Case):
         new = secret("disks", "millrace-cluster-tls-2")
         self.assertEqual((old["ca.crt"] == new["ca.crt"], old["tls.key"] == new["tls.key"]), (True, False))
         self.healthy(release)
-        release.operate("cluster upgrade finalize")
+        self.follow_notes(release)
         self.refused(release, "cluster.tls.enabled from", cluster={"tls": {"enabled": False}})
         self.refused(release, "more than one of cluster.nodeIds", cluster={"nodeIds": [4, 5, 3]})
 
         # A tool that renders without `lookup` cannot replace the secrets.
-        rendered = run("helm", "template", "millrace", CHART, "-f", "values.json", "-s", "templates/secrets.yaml")
+        rendered = run("helm", "template", "millrace", CHART, "-f", release.file, "-s", "templates/secrets.yaml")
         Path("secrets.yaml").write_text(rendered)
         with self.assertRaisesRegex(RuntimeError, "immutable"):
             release.kubectl("replace", "-f", "secrets.yaml")
 
         # After a reinstall, the first node waits for a quorum: live, but not ready.
+        run("kubectl", "cordon", *(release.pods()[f"millrace-{pod}"].machine for pod in (1, 2)))
         release.uninstall()
-        kubelet.held = {"millrace-1", "millrace-2"}
         release.apply()
-        until("the first node", lambda: release.pods()["millrace-0"].live)
-        time.sleep(20)
+        until("the first node", lambda: release.pods()["millrace-0"].running)
+        # Longer than the liveness probe's six attempts.
+        time.sleep(70)
         self.assertEqual(release.addresses(), [])
-        kubelet.held = set()
+        run("kubectl", "uncordon", *MACHINES)
         release.wait(4)
         release.check()
         release.uninstall()
@@ -233,19 +245,18 @@ class Cluster(Case):
     def test_on_a_bucket_with_existing_secrets(self) -> None:
         values: dict[str, Any] = {"auth": {"existingSecret": "token"}, "cluster": {"tls": {"existingSecret": "nodes"}}}
         frontends = {"enabled": True, "minReplicas": 1}
-        release = Release(kubelet, "bucket", nodes=3, store=bucket("bucket"), frontends=frontends, **values)
-        release.add_secret("token", **{"root-token": "a-root-token-of-at-least-32-characters"})
-        release.add_secret("nodes", **certificate("*.millrace-peers.bucket.svc.cluster.local"))
+        release = Release("bucket", nodes=3, store=bucket("bucket"), frontends=frontends, **values)
+        release.shell(release.manual("Secrets"))
         self.install(release, 4, "token")
-        template = ["helm", "template", CHART, "-f", "values.json"]
+        template = ["helm", "template", CHART, "-f", release.file]
         self.assertEqual(run(*template), run(*template))
         self.upgrade(release)
 
-        # The autoscaler adds a frontend, and a killed one comes back under its name.
+        # The autoscaler adds a frontend, and the kubelet restarts a killed one.
         release.apply(frontends=frontends | {"minReplicas": 2})
         release.wait(5)
-        release.pods()["millrace-frontend-0"].kill()
-        release.kubectl("delete", "pod", "millrace-frontend-0")
+        release.pods()["millrace-frontend-0"].signal("SIGKILL")
+        until("the restart", lambda: release.pods()["millrace-frontend-0"].container["restartCount"])
         release.wait(5)
         release.check()
         self.healthy(release)
@@ -255,23 +266,24 @@ class Cluster(Case):
             eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
             return api(f"/api/v1/namespaces/bucket/pods/{pod}/eviction", "POST", eviction)
 
-        kubelet.held = {"millrace-0"}
+        run("kubectl", "cordon", *MACHINES)
         evict("millrace-0")
-        until("the node to stop", lambda: "millrace-0" not in release.pods())
+        until("the node to stop", lambda: not release.pods()["millrace-0"].machine)
         with self.assertRaisesRegex(RuntimeError, "disruption budget"):
             evict("millrace-1")
         self.refused(release, "would interrupt the quorum", settings={})
         release.check()
         release.uninstall()
-        kubelet.held = set()
+        run("kubectl", "uncordon", *MACHINES)
 
     def test_workers_follow_the_load_beside_caches(self) -> None:
         # One client is a high load. Caches must be spared the settings that they would refuse.
         settings = {"channel-load": "64KiB", "scale-down-after": "6s", "flush-interval": "1s", "recent-bytes": 0}
         settings["channels"] = 0
         values: dict[str, Any] = {"workers": {"enabled": True, "maxReplicas": 2}, "caches": {"enabled": True}}
+        values["workers"]["resources"] = {"requests": {"cpu": "500m"}}
         values["env"] = [{"name": "MILLRACE_LINGER", "value": "10ms"}]
-        release = Release(kubelet, "elastic", nodes=3, store=bucket("elastic"), settings=settings, **values)
+        release = Release("elastic", nodes=3, store=bucket("elastic"), settings=settings, **values)
 
         def caches() -> list[Any]:
             listed = json.loads(release.operate("cluster status --json"))["caches"]
@@ -288,7 +300,7 @@ class Cluster(Case):
             return release.pods()["millrace-worker-1"].ready
 
         self.install(release, 7)
-        self.assertEqual(sorted(cache["zone"] for cache in caches()), ["a", "b", "c"])
+        self.assertEqual(sorted(cache["zone"] for cache in caches()), ZONES)
         with external_metrics():
             with release.writing():
                 until("a second worker", has_grown)
@@ -300,50 +312,78 @@ class Cluster(Case):
         # Killed ones come back under their names, with new numbers.
         with release.writing():
             for name in ["millrace-worker-0", "millrace-cache-0"]:
-                release.pods()[name].kill()
-                release.kubectl("delete", "pod", name)
+                release.pods()[name].destroy()
             release.wait(7)
         until("three caches", lambda: len(caches()) == 3)
         release.check()
         self.healthy(release)
         release.uninstall()
 
-    def test_replacing_a_lost_volume_and_growing(self) -> None:
-        """The procedures of docs/operate/kubernetes.md, without TLS between nodes."""
-
-        def address(pod: int) -> str:
-            return f"millrace-{pod}.millrace-peers.lost.svc.cluster.local:9080"
-
-        cluster = {"tls": {"enabled": False}}
-        release = Release(kubelet, "lost", nodes=3, cluster=cluster)
+    def test_losing_a_machine_and_then_its_volume(self) -> None:
+        release = Release("lost", nodes=3)
         self.install(release, 3)
         self.healthy(release)
-        kubelet.held = {"millrace-1"}
-        release.pods()["millrace-1"].kill()
-        until("the removal", lambda: release.operate("cluster remove 2"))
-        release.apply(cluster=cluster | {"nodeIds": [1, 4, 3]})
-        release.kubectl("delete", "pvc/data-millrace-1", "pod/millrace-1")
-        kubelet.held = set()
-        until("the new node", lambda: release.pods()["millrace-1"].live)
-        release.operate(f"cluster add 4 {address(1)} --promote")
-        release.operate("cluster zones replace 2 disk://4")
-        self.healthy(release)
-        release.check()
 
-        release.apply(nodes=5, cluster=cluster | {"nodeIds": [1, 4, 3, 5, 6]})
-        until("the new nodes", lambda: release.pods()["millrace-3"].live and release.pods()["millrace-4"].live)
-        for pod, node in [(3, 5), (4, 6)]:
-            release.operate(f"cluster add {node} {address(pod)} --promote")
+        def kill(name: str) -> str:
+            pod = release.pods()[name]
+            pods.killed.add(pod.uid)
+            kube.kill(pod.machine)
+            until("the Service to drop the pod", lambda: pod.ip not in release.addresses())
+            before = release.acknowledged
+            until("appends without the machine", lambda: release.acknowledged > before + 20)
+            return str(pod.machine)
+
+        with release.writing():
+            leader = json.loads(release.operate("cluster status --json"))["leader"]
+            kube.boot(kill(f"millrace-{leader - 1}"))
+            release.wait(3)
+            self.healthy(release)
+
+            # A new machine takes the place of the dead one.
+            machine = kill("millrace-1")
+            run("kubectl", "delete", "node", machine)
+            shutil.rmtree(machine)
+            kube.boot(machine)
+            release.shell(release.manual("Replace a lost volume"))
+            release.wait(3)
+        self.healthy(release)
+        until("every copy", lambda: release.operate("storage verify"))
+        release.check()
+        release.uninstall()
+
+    def test_growing_and_shrinking_without_tls(self) -> None:
+        cluster = {"tls": {"enabled": False}, "spreadHosts": "preferred", "spreadZones": "required"}
+        release = Release("grown", nodes=3, cluster=cluster)
+        # The third node waits for the third zone.
+        run("kubectl", "cordon", MACHINES[2])
+        release.apply()
+        until("an unscheduled pod", lambda: "topology spread constraints" in release.kubectl("get", "events"))
+        run("kubectl", "uncordon", MACHINES[2])
+        self.install(release, 3)
+
+        release.apply(nodes=5)
+        for pod in (3, 4):
+            address = f"millrace-{pod}.millrace-peers.{release.namespace}.svc.cluster.local:9080"
+            release.operate(f"cluster add {pod + 1} {address} --promote")
         release.wait(5)
         self.healthy(release)
         release.check()
-        self.refused(release, "nodes from 5 to 3", nodes=3, cluster=cluster | {"nodeIds": [1, 4, 3]})
+
+        self.refused(release, "nodes from 5 to 3", nodes=3)
+        for pod in (3, 4):
+            release.operate(f"cluster remove {pod + 1}")
+        release.kubectl("delete", "configmap/millrace-shape")
+        release.values["nodes"] = 3
+        self.install(release, 3)
+        self.healthy(release)
         release.uninstall()
+        release.kubectl("delete", "pvc,secret,configmap", "-l", "app.kubernetes.io/instance=millrace")
+        self.assertNotIn("millrace", release.kubectl("get", "all,pvc,secret,configmap"))
 
 
 class Restore(Case):
     def test_into_each_shape(self) -> None:
-        source = Release(kubelet, "source")
+        source = Release("source")
         self.install(source, 1)
         create = f"backup create --json --to {bucket('backups')}"
         restore = {"from": bucket("backups"), "args": ["--at", json.loads(source.operate(create))["id"]]}
@@ -354,51 +394,41 @@ class Restore(Case):
         source.uninstall()
         self.refused(source, "requires new volumes", restore=restore)
 
-        for shape, pods, values in [
+        for shape, count, values in [
             ("volume", 1, {"settings": {"cache-bytes": "16MiB"}}),
             ("alone", 1, {"store": bucket("restored-alone"), "metadata": "store"}),
             ("bucket", 4, {"store": bucket("restored"), "nodes": 3, "frontends": {"enabled": True, "minReplicas": 1}}),
             ("disks", 3, {"nodes": 3}),
         ]:
-            release = Release(kubelet, f"restored-{shape}", **values)
+            release = Release(f"restored-{shape}", **values)
             if shape == "volume":
                 release.apply(restore={"from": bucket("no-backups")})
                 release.kubectl("wait", "--for=jsonpath={.status.failed}", "--timeout=5m", "job/millrace-restore")
                 self.refused(release, "has not succeeded", restore={})
                 release.kubectl("delete", "job/millrace-restore")
-            release.apply(restore=restore)
-            release.kubectl("wait", "--for=condition=complete", "--timeout=2m", "job/millrace-restore")
-            self.assertEqual(release.kubectl("get", "statefulsets,deployments", "-o", "name"), "")
-            run("helm", "upgrade", "millrace", CHART, "-n", release.namespace, "--reuse-values", "--set=restore.from=")
+                release.apply(restore=restore)
+                self.assertIn(restore["args"][1], release.shell(release.notes()))
+                release.kubectl("wait", "--for=condition=complete", "--timeout=10m", "job/millrace-restore")
+                self.assertEqual(release.kubectl("get", "statefulsets,deployments", "-o", "name"), "")
+                release.apply(restore={})
+            else:
+                release.values["restore"] = {"args": restore["args"]}
+                release.shell(release.manual("Restore a backup"))
             if "nodes" in values:
-                self.add_nodes(release)
-            release.wait(pods)
+                release.shell(release.manual("Restore a backup", 1))
+                self.healthy(release)
+            release.wait(count)
 
             # The release's root token replaces the backup's.
             release.log_in()
             release.acknowledged = records
             release.check()
+            release.shell(release.manual("Back up", backups=f"backups-of-{shape}"))
             release.token = source.token
             with self.assertRaisesRegex(OSError, "401"):
                 release.call("basins")
             self.refused(release, "would stop this release", restore=restore)
             release.uninstall()
-
-    def add_nodes(self, release: Release) -> None:
-        until("the nodes", lambda: all(release.pods()[f"millrace-{pod}"].live for pod in range(3)))
-        until("the first node", lambda: release.operate("cluster nodes"))
-        for pod in (1, 2):
-            address = f"millrace-{pod}.millrace-peers.{release.namespace}.svc.cluster.local:9080"
-            release.operate(f"cluster add {pod + 1} {address} --promote")
-        self.healthy(release)
-        until("every copy", lambda: release.operate("storage verify"))
-
-
-def certificate(host: str) -> dict[str, str]:
-    Path("certs/node.pem").unlink(missing_ok=True)
-    run(f"{CHART}/../../cluster-certificates.sh", "certs", f"node={host}")
-    files = {"ca.crt": "ca.pem", "tls.crt": "node.pem", "tls.key": "node.key"}
-    return {key: Path("certs", file).read_text() for key, file in files.items()}
 
 
 if __name__ == "__main__":
