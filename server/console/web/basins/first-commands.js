@@ -18,9 +18,9 @@ export function secretHints(encrypted) {
 
 /**
  * Commands that create whichever of the basin and the stream is not given, then append and read.
- * @param {{ basin?: string, stream?: string, encrypted?: boolean }} existing
+ * @param {{ basin?: string, stream?: string, encrypted?: boolean, json?: boolean }} existing
  */
-export function firstCommands({ basin, stream, encrypted }) {
+export function firstCommands({ basin, stream, encrypted, json }) {
   const name = `${basin ?? "my-basin"}/${stream ?? "greetings"}`;
   return h(
     "div",
@@ -28,7 +28,7 @@ export function firstCommands({ basin, stream, encrypted }) {
     secretHints(encrypted),
     !basin && snippet("Create a basin", dataCommand("create", "my-basin")),
     !stream && snippet("Create a stream", dataCommand("create", name)),
-    snippet("Append a record", `echo hello | ${dataCommand("append", name)}`),
+    snippet("Append a record", `echo ${json ? quote('"hello"') : "hello"} | ${dataCommand("append", name)}`),
     snippet("Read it", dataCommand("read", name)),
   );
 }

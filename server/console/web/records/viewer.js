@@ -181,7 +181,7 @@ export class RecordViewer {
           ? empty(
               "No records yet",
               "Choose Append, or write from a terminal.",
-              firstCommands({ ...this.#ref, encrypted }),
+              firstCommands({ ...this.#ref, encrypted, json: formatOfType(type) === "json" }),
             )
           : empty("No records here", "This position is past the end, or its records were trimmed or have expired."),
       );

@@ -20,6 +20,8 @@ async function search(ui, text) {
 test("a stream opens by its content type, unless the address has a format", async ({ ui, cluster, api, stream }) => {
   await ui.open(cluster, stream.route);
   await expect(format(ui, "Text")).toBeChecked();
+  await ui.go((await create(api, stream.basin, "application/json")).route);
+  await expect.poll(() => ui.snippet("Append a record")).toContain(`echo '"hello"' |`);
   for (const [index, [type, body, expected, query = ""]] of [
     ["application/json", "1", "JSON"],
     ["application/ld+json", "1", "JSON"],
