@@ -77,6 +77,6 @@ class Package(Deployment):
             self.assertIn("ReadWritePaths", self.operate("a", f"! millrace backup create --to file://{directory} 2>&1"))
         commands, drop_in = BACKUP["Directories"]
         # `systemctl edit` needs a terminal and an editor.
-        self.on("a", f"echo '{drop_in}' > edit; echo 'SYSTEMD_EDITOR=\"cp /root/edit\"' >> /etc/environment")
+        self.on("a", f"""echo '#!/bin/sh\necho "{drop_in}" > "$1"' > /bin/editor; chmod +x /bin/editor""")
         self.serves_after(f"script --return --command 'set -e; {commands}'")
         self.on("a", BACKUP["Take a backup"][0].replace("/var/backups/millrace", "/srv/backups"))
