@@ -30,7 +30,7 @@ const READS: usize = 8;
 pub enum LossError {
     #[error(
         "store {store} may have lost acknowledged records: chunk {} {why}. Restore it, or run `millrace \
-         storage repair` to see what starting without it would lose. If inflight-chunks was higher before a \
+         storage repair --data-dir DIR` to see what starting without it would lose. If inflight-chunks was higher before a \
          crash, first start once with that value",
         chunk.key()
     )]

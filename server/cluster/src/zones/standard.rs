@@ -45,7 +45,7 @@ pub enum StoreError {
     #[error("store {url}: {cause}")]
     Unusable { url: String, cause: String },
     #[error(
-        "store {url}: {cause}. Restore the files, or run `millrace storage repair` to see what starting \
+        "store {url}: {cause}. Restore the files, or run `millrace storage repair --data-dir DIR` to see what starting \
          without them would lose"
     )]
     Damaged { url: String, cause: String },

@@ -51,7 +51,7 @@ pub enum ArchiveError {
     Abandoned,
     #[error(
         "backup {0} was pruned while it was being read. Run the command again with another backup; see `millrace \
-         backup list`"
+         backup list --from URL`"
     )]
     Pruned(BackupId),
     #[error(
