@@ -119,7 +119,7 @@ jobs:
         with:
           name: dist
           path: dist
-      - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
+      - run: sudo apt-get update
       - run: sudo dev/scripts/dist/check.sh dist tarball wheel npm deb image compose
       - uses: actions/setup-node@v4
         with:

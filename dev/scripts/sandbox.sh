@@ -50,7 +50,7 @@ fi
 [ $# -gt 0 ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
 unshare=(unshare --cgroup --net --uts --ipc --pid --mount-proc --kill-child)
 [ "$EUID" -eq 0 ] || skip "needs root"
-command -v ip > /dev/null || skip "needs iproute2"
+command -v ip > /dev/null || "$(dirname "$0")/deps.sh" netns >&2 || skip "needs iproute2"
 "${unshare[@]}" true || skip "needs permission to create namespaces"
 findmnt -t cgroup -O memory > /dev/null || skip "needs cgroup v1 (boot with systemd.unified_cgroup_hierarchy=0)"
 # The kernel would load these on first use, for the whole machine.

@@ -272,6 +272,7 @@ class DocsTest(unittest.TestCase):
         }
         trap 'cat log >&2' EXIT
         serve 1 "$1"; eval "$2"; kill -9 -$server
+        serve 1 "$(tail -n +2 <<< "$1")"; millrace read my-basin/answer; kill -9 -$server
         serve 3 "$3"; eval "$4"
         """
         home = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="millrace-docs.")))
@@ -282,7 +283,8 @@ class DocsTest(unittest.TestCase):
         command = [*isolated, "bash", "-ec", steps, "-", bucket, follow, cluster, failover]
         ran = subprocess.run(command, cwd=home, env=env, check=False, capture_output=True, timeout=HANG_SECONDS)
         records = re.findall(rb"(?m)^\w+$", ran.stdout)
-        self.assertEqual((ran.returncode, records), (0, b"hello world before after".split()), ran.stderr.decode())
+        expected = b"hello world hello world before after".split()
+        self.assertEqual((ran.returncode, records), (0, expected), ran.stderr.decode())
 
     def test_programs_store_their_records_again_on_a_second_run(self) -> None:
         pages = [*sorted((ROOT / "docs/start").glob("*.md")), ROOT / "docs/guides/resumable-ai-responses.md"]

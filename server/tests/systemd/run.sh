@@ -22,5 +22,6 @@ fi
 work=$(mktemp -d "${TMPDIR:-/tmp}/millrace-systemd.XXXXXX")
 trap 'rm -rf --one-file-system "$work"' EXIT
 trap 'exit 130' INT TERM
+[ "$(stat -f -c %T "$work")" != overlayfs ] || { echo "needs a TMPDIR that is not on overlayfs"; exit 77; }
 PACKAGE=$(realpath "$1") DEBIAN_ROOT=$base TMPDIR=$work "$repo/dev/scripts/sandbox.sh" \
   python3 -B -m unittest discover --verbose -s "$repo/server/tests/systemd" "${@:2}"
