@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use millrace_raft::group::Meta;
-use millrace_server_cluster::zones::replace::unsettled;
+use millrace_server_stores::replace::unsettled;
 
 use crate::cluster::{SimNode, World, members};
 use crate::store::Store;

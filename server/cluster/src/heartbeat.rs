@@ -22,12 +22,12 @@ use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_server_channel::peer::pb::{self, heartbeat_response::Answer};
 use millrace_server_channel::peer::serve::Heartbeats;
+use millrace_server_stores::holds::Holds;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::disks;
 use crate::handicaps::{Probes, ReplicaWatch, give_way, votes};
-use crate::holds::Holds;
 use crate::leader::{Control, limited};
 use crate::registration::Registration;
 

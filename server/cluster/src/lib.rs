@@ -1,24 +1,21 @@
-//! Membership, leases, replica stores and background tasks of the Millrace server.
+//! Membership, leases, placement and load balancing of the Millrace server.
 //!
 //! A node as one of several: its way to the others, and its registrations as an owner of channels.
 //!
 //! Consensus, heartbeats and leases run on threads of their own, with a port of their own. Requests for
 //! channels go to another port, on the threads that serve clients.
 
-pub mod backup;
 pub mod caches;
 mod disks;
 mod handicaps;
 pub mod heartbeat;
-pub mod holds;
 pub mod identity;
 pub mod leader;
 pub mod ownership;
-pub mod recover;
 pub mod registration;
+#[cfg(test)]
+mod remote_disk_tests;
 pub mod removal;
-pub mod tasks;
-pub mod zones;
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,12 +38,12 @@ use millrace_server_base::text_file;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_server_channel::peer::heartbeats::HeartbeatService;
 use millrace_server_segments::cache::zone::ZonePeers;
+use millrace_server_stores::disk::serve::ZoneService;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use self::caches::Caches;
-use crate::zones::disk::serve::ZoneService;
 
 /// Pause after a failed accept, or a registration that the group did not take.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -30,13 +30,13 @@ use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::lease::Lease;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_server_channel::recovery::Owner;
+use millrace_server_stores::holds::Holds;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::heartbeat::HeartbeatTask;
-use crate::holds::Holds;
 use crate::leader::Control;
 use crate::ownership::Ownership;
 use crate::ownership::Parts;

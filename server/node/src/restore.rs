@@ -9,10 +9,10 @@ use millrace_api::id::NodeId;
 use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::offline::Founder;
 use millrace_raft::record::Security;
-pub use millrace_server_cluster::backup::restore::{Gap, Request, RestoreError, Scope, Step};
+pub use millrace_server_backup::restore::{Gap, Request, RestoreError, Scope, Step};
 
+use millrace_server_backup::restore::{Layout, Place, Plan};
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::restore::{Layout, Place, Plan};
 
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
 use crate::data_dir::{DataDir, RESTORING, SCRATCH_PREFIX, metadata_in, zone_in};

@@ -1,8 +1,8 @@
 //! What a backup target holds, according to its listing and to a node that is restored from it.
 
 use millrace_api::name::{BasinName, StreamName};
-use millrace_server_cluster::backup::archive::Archive;
-use millrace_server_cluster::backup::format::Manifest;
+use millrace_server_backup::archive::Archive;
+use millrace_server_backup::format::Manifest;
 use millrace_server_node::config::NodeConfig;
 use millrace_server_node::restore::{Request, restore};
 use tempfile::TempDir;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::StreamName;
-use millrace_server_cluster::backup::Backups;
+use millrace_server_backup::Backups;
 use millrace_server_node::config::{Balance, Settings};
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::sleep;

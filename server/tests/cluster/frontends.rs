@@ -2,10 +2,10 @@
 
 use futures::future::join_all;
 use millrace_raft::group::Meta;
-use millrace_server_cluster::zones::express::{ZoneState, ZoneView};
-use millrace_server_cluster::zones::location::Location;
-use millrace_server_cluster::zones::relocate::Relocation;
 use millrace_server_node::config::Role;
+use millrace_server_stores::express::{ZoneState, ZoneView};
+use millrace_server_stores::location::Location;
+use millrace_server_stores::relocate::Relocation;
 
 use crate::cell::{Cell, Running, eventually, express, stream};
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_api::name::BasinName;
-use millrace_server_cluster::backup::archive::Archive;
-use millrace_server_cluster::backup::format::Manifest;
-use millrace_server_cluster::backup::verify::verify;
+use millrace_server_backup::archive::Archive;
+use millrace_server_backup::format::Manifest;
+use millrace_server_backup::verify::verify;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::restore::{Request, RestoreError, Restored, Scope, Step, restore};
 use millrace_server_service::operations::types::{CreateBasin, CreateStream};

@@ -4,8 +4,8 @@ use millrace_api::id::NodeId;
 use millrace_raft::command::SetVersion;
 use millrace_raft::version::{Release, VERSION_MAX, Version};
 use millrace_server_base::config::{FlushLimits, TrimGrace};
-use millrace_server_cluster::zones::logs;
 use millrace_server_node::config::{FinalizeAfter, Settings};
+use millrace_server_stores::logs;
 
 use crate::cell::{Cell, eventually, stream};
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use millrace_server_cluster::backup::archive::Archive;
-use millrace_server_cluster::backup::format::{BackupId, Control, Manifest};
+use millrace_server_backup::archive::Archive;
+use millrace_server_backup::format::{BackupId, Control, Manifest};
 use rand::Rng;
 use tokio::time::timeout;
 use turmoil::Sim;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::group::Meta;
-use millrace_server_cluster::backup::format::OBJECTS_PREFIX;
+use millrace_server_backup::format::OBJECTS_PREFIX;
 use turmoil::Sim;
 
 use super::pruner::{Prune, Pruner, Remains};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use millrace_server_cluster::backup::Phase;
+use millrace_server_backup::Phase;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use turmoil::Sim;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_server_backup::archive::{Archive, ArchiveError};
+use millrace_server_backup::prune::{PruneOptions, prune};
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::archive::{Archive, ArchiveError};
-use millrace_server_cluster::backup::prune::{PruneOptions, prune};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use turmoil::Sim;

@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use millrace_server_cluster::backup::format::BackupId;
-use millrace_server_cluster::backup::{Backups, Created, Phase, Progress};
+use millrace_server_backup::format::BackupId;
+use millrace_server_backup::{Backups, Created, Phase, Progress};
 use tokio::sync::{Notify, watch};
 
 use super::TARGET_URL;

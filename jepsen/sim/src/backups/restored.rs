@@ -16,10 +16,10 @@ use millrace_client::{Batch, Command, Error, FencingToken, ReadOptions, Sequence
 use millrace_jepsen::history::record_hash;
 use millrace_raft::group::Meta;
 use millrace_raft::version::Feature;
+use millrace_server_backup::archive::Archive;
+use millrace_server_backup::format::Manifest;
+use millrace_server_backup::verify::{VerifyEvent, verify};
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::archive::Archive;
-use millrace_server_cluster::backup::format::Manifest;
-use millrace_server_cluster::backup::verify::{VerifyEvent, verify};
 use millrace_server_node::config::{EXPRESS_ZONES, NodeConfig, Settings};
 use millrace_server_node::node::Node;
 use millrace_server_node::restore::{Request, Scope, restore};

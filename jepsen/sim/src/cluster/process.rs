@@ -8,10 +8,10 @@ use std::time::Duration;
 use millrace_raft::error::MetaError;
 use millrace_server_base::env::Env;
 use millrace_server_cluster::ClusterError;
-use millrace_server_cluster::zones::standard::StoreError;
 use millrace_server_node::config::{ConfigError, NodeConfig, Role, Settings};
 use millrace_server_node::node::cache::Cache;
 use millrace_server_node::node::{Ended, Node, NodeError};
+use millrace_server_stores::standard::StoreError;
 use tokio::sync::Notify;
 
 use super::{CLUSTER_PORT, FORWARD_PORT, HTTP_PORT, Shape, Shown, World, host};

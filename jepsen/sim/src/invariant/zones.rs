@@ -7,7 +7,7 @@ use anyhow::bail;
 use millrace_api::config::StorageClass;
 use millrace_api::id::ChunkSeq;
 use millrace_raft::query::ChannelRecord;
-use millrace_server_cluster::zones::EXPRESS_QUORUM;
+use millrace_server_stores::EXPRESS_QUORUM;
 use millrace_wal::ChunkId;
 use millrace_wal::format::{CHUNK_HEADER_LEN, decode_header};
 

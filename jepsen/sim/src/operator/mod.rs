@@ -20,11 +20,12 @@ use millrace_raft::query::ChannelRecord;
 use millrace_raft::refused::Refused;
 use millrace_raft::version::{Feature, VERSION_MAX, Version};
 use millrace_server_channel::peer::channels::Channels;
-use millrace_server_cluster::zones::express::ExpressZones;
-use millrace_server_cluster::zones::location::Location;
-use millrace_server_cluster::zones::relocate::Relocation;
-use millrace_server_cluster::zones::replace::ReplaceError;
+use millrace_server_maintenance::replace_alone::is_replaced;
 use millrace_server_node::config::Role;
+use millrace_server_stores::express::ExpressZones;
+use millrace_server_stores::location::Location;
+use millrace_server_stores::relocate::Relocation;
+use millrace_server_stores::replace::ReplaceError;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -121,7 +122,7 @@ impl Orders {
                     }
                     Change::Settled(number, confirmed) => {
                         if let Some(express) = &express
-                            && express.is_settled(*number).await.unwrap_or(false)
+                            && is_replaced(express, *number).await.unwrap_or(false)
                         {
                             confirmed.set(true);
                         }

@@ -30,6 +30,7 @@ use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_raft::identity::{Caller, Member};
 use millrace_raft::query::FRONTENDS_FROM;
 use millrace_raft::version::Feature;
+use millrace_server_stores::EPOCHS_SKIPPED;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -41,7 +42,6 @@ use millrace_server_channel::peer::pb::{self, announce_response::Answer};
 use millrace_server_segments::cache::zone::{KnownCache, KnownCaches};
 
 use self::table::Table;
-use crate::recover::EPOCHS_SKIPPED;
 
 /// Announcements in the time after which a silent cache is dropped.
 const ANNOUNCEMENTS_PER_TTL: u32 = 6;

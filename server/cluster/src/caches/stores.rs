@@ -13,17 +13,16 @@ use millrace_server_base::config::{EXPRESS_ZONES, ExpressConfig, ExpressZone, ST
 use millrace_server_base::env::Env;
 use millrace_server_channel::peer::pb;
 use millrace_server_channel::wals::Wals;
+use millrace_server_stores::guard::Guard;
+use millrace_server_stores::location::in_effect;
+use millrace_server_stores::mirror::MirroredStore;
+use millrace_server_stores::standard::NO_STORE;
+use millrace_server_stores::stores::EXPRESS_HEDGE_AFTER;
+use millrace_server_stores::{EXPRESS_QUORUM, is_given_up, redacted};
 use millrace_wal::{
     EpochGens, LogSettings, Marker, StoreError, Use, Wal, WalError, WalOptions, Zone, ZoneStore, read_marker,
 };
 use tokio::time::timeout;
-
-use crate::zones::guard::Guard;
-use crate::zones::location::in_effect;
-use crate::zones::mirror::MirroredStore;
-use crate::zones::standard::NO_STORE;
-use crate::zones::stores::EXPRESS_HEDGE_AFTER;
-use crate::zones::{EXPRESS_QUORUM, is_given_up, redacted};
 
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 /// After so many failed looks in a row, the cache no longer offers a store: nodes would wait for each miss in vain.

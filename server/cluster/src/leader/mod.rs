@@ -117,7 +117,7 @@ struct Report {
     /// The digest of its limits.
     limits: Option<u64>,
     disk: Option<pb::ZoneDisk>,
-    /// See [`crate::holds`].
+    /// See [`millrace_server_stores::holds`].
     hold: Option<u64>,
     workers_wanted: Option<u32>,
     /// See [`VoterClaims`](millrace_server_channel::claims::VoterClaims).

@@ -7,9 +7,9 @@ use millrace_api::id::ChannelId;
 use millrace_raft::command::{CloseChannel, Command, CreateChannel, ReopenChannel};
 use millrace_raft::error::MetaError;
 use millrace_raft::query::{ChannelPhase, ChannelRecord, NodeRecord};
+use millrace_server_stores::class_is_there;
 
 use super::{CLASSES, Control};
-use crate::zones::class_is_there;
 
 /// The next channel of a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -39,6 +39,8 @@ use millrace_server_channel::speculation::departures::Departures;
 use millrace_server_channel::state::ChannelLimits;
 use millrace_server_channel::task::{ChannelTask, Ended, Waiting};
 use millrace_server_channel::wals::{NoWal, Wals};
+use millrace_server_stores::can_hold_an_epoch;
+use millrace_server_stores::express::ExpressZones;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -47,8 +49,6 @@ use tracing::field::Empty;
 
 use self::closing::Closer;
 use crate::registration::Registration;
-use crate::zones::can_hold_an_epoch;
-use crate::zones::express::ExpressZones;
 
 /// Before a take-over that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

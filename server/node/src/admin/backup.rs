@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use millrace_api::id::NodeId;
-use millrace_server_cluster::backup::archive::ArchiveError;
-use millrace_server_cluster::backup::{BackupError, Backups, Created, Progress, Running};
+use millrace_server_backup::archive::ArchiveError;
+use millrace_server_backup::{BackupError, Backups, Created, Progress, Running};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
-use millrace_server_cluster::tasks::cell::Cell;
-use millrace_server_cluster::tasks::segment_repair::lacking;
-use millrace_server_cluster::tasks::sweep::run::{SweepEvent, SweepRun, Swept};
-use millrace_server_cluster::tasks::verify::{Checked, Verify, VerifyEvent};
+use millrace_server_maintenance::segment_repair::lacking;
+use millrace_server_maintenance::sweep::run::{SweepEvent, SweepRun, Swept};
+use millrace_server_maintenance::verify::{Checked, Verify, VerifyEvent};
+use millrace_server_stores::cell::Cell;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;

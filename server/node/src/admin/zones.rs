@@ -1,10 +1,10 @@
 //! Replaces the store of a zone with one at a URL.
 
 use millrace_api::id::ZoneGen;
-use millrace_server_cluster::zones::express::ExpressZones;
-use millrace_server_cluster::zones::location::Location;
-use millrace_server_cluster::zones::relocate::Relocation;
-use millrace_server_cluster::zones::replace::ReplaceError;
+use millrace_server_stores::express::ExpressZones;
+use millrace_server_stores::location::Location;
+use millrace_server_stores::relocate::Relocation;
+use millrace_server_stores::replace::ReplaceError;
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};

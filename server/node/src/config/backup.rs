@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_server_cluster::backup::{OwnPlaces, Schedule};
+use millrace_server_backup::{OwnPlaces, Schedule};
 
 use super::{ConfigError, ExpressZone, NodeConfig, Settings};
 

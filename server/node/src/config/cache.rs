@@ -5,7 +5,7 @@
 
 use bytesize::ByteSize;
 use millrace_server_base::cgroup;
-use millrace_server_cluster::zones::EXPRESS_QUORUM;
+use millrace_server_stores::EXPRESS_QUORUM;
 
 use super::{ConfigError, ExpressZone, MemoryLimit, NodeConfig, Role, Settings};
 

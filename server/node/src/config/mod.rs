@@ -12,9 +12,9 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use millrace_api::name::{BasinName, LocationName};
 use millrace_raft::group::Thresholds;
+use millrace_server_backup::Schedule;
 use millrace_server_base::space::SpaceOptions;
 use millrace_server_base::text_file;
-use millrace_server_cluster::backup::Schedule;
 use millrace_server_protocols::http::DurableOptions;
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
@@ -41,7 +41,7 @@ pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit, parse_memory};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use millrace_server_base::config::*;
-pub use millrace_server_cluster::tasks::index::IndexPace;
+pub use millrace_server_maintenance::index::IndexPace;
 
 /// Declares the settings, and how one level of precedence is laid over another, from the same list.
 macro_rules! settings {

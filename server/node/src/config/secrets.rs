@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 
 use super::{ConfigError, NodeConfig, Settings};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_server_cluster::tasks::deletion::Deletion;
+use millrace_server_maintenance::deletion::Deletion;
 use millrace_server_service::audit::{Actor, Audit, Subject, Writer};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -5,10 +5,10 @@ use millrace_server_base::limits;
 use millrace_server_base::tls;
 use millrace_server_base::traces;
 use millrace_server_cluster::identity;
-use millrace_server_cluster::zones::redacted;
-use millrace_server_cluster::zones::standard::StoreError;
 use millrace_server_service::auth::root;
 use millrace_server_service::traffic::access_log;
+use millrace_server_stores::redacted;
+use millrace_server_stores::standard::StoreError;
 use millrace_wal::Use;
 
 use super::NodeError;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
+use millrace_server_backup::Backups;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
@@ -14,12 +15,11 @@ use millrace_server_base::traces::Tracer;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::peer::channels::Channels;
-use millrace_server_cluster::backup::Backups;
-use millrace_server_cluster::holds::Holds;
-use millrace_server_cluster::zones::stores::Stores;
 use millrace_server_service::audit::Audit;
 use millrace_server_service::operations::{Frontend, ServiceParts};
 use millrace_server_service::traffic::Traffic;
+use millrace_server_stores::holds::Holds;
+use millrace_server_stores::stores::Stores;
 use tokio::task::JoinSet;
 
 use super::certificates::Certificates;

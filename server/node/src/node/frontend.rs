@@ -191,7 +191,7 @@ mod tests {
     use std::pin::pin;
 
     use millrace_raft::group::MetaOptions;
-    use millrace_server_cluster::zones::standard;
+    use millrace_server_stores::standard;
 
     use super::*;
 

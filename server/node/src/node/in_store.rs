@@ -10,7 +10,7 @@ use millrace_api::id::NodeId;
 use millrace_raft::group::{Clock, Log, Meta, StandaloneOptions, StoreLog};
 use millrace_server_base::env::{Ambient, Env};
 use millrace_server_base::traces;
-use millrace_server_cluster::zones::standard;
+use millrace_server_stores::standard;
 use millrace_wal::ZoneStore;
 use tokio::time::timeout;
 

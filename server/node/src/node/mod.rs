@@ -33,6 +33,7 @@ use millrace_api::id::ChannelId;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::version::TooNew;
+use millrace_server_backup::Backups;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::space::{Monitor, Space};
@@ -43,17 +44,16 @@ use millrace_server_channel::claims::{ClaimError, Claims};
 use millrace_server_channel::losses::LossError;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::recovery::RecoveryError;
-use millrace_server_cluster::backup::Backups;
-use millrace_server_cluster::holds::Holds;
+use millrace_server_cluster::ClusterError;
 use millrace_server_cluster::ownership::ExitReason;
-use millrace_server_cluster::zones::express::ExpressZones;
-use millrace_server_cluster::zones::replace::ReplaceError;
-use millrace_server_cluster::zones::standard::StoreError;
-use millrace_server_cluster::{ClusterError, zones};
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::audit::AuditError;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::traffic::Traffic;
+use millrace_server_stores::express::ExpressZones;
+use millrace_server_stores::holds::Holds;
+use millrace_server_stores::replace::ReplaceError;
+use millrace_server_stores::standard::StoreError;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -362,7 +362,10 @@ impl Node {
         let usage = node.start_upkeep(metered, backup_orders, &mut tasks);
 
         context.lifecycle.set_ready();
-        let store = config.store.as_deref().map_or("none".to_owned(), zones::redacted);
+        let store = config
+            .store
+            .as_deref()
+            .map_or("none".to_owned(), millrace_server_stores::redacted);
         tracing::info!(http = %http.local_addr(), store, "serving");
         Ok(Self {
             _data_dir: data_dir,

@@ -1,11 +1,11 @@
 //! Forced recovery of a stopped node, from its settings.
 
 use millrace_raft::identity::Fenced;
+use millrace_server_backup::recover::{self, FirstStart, Setup};
+pub use millrace_server_backup::recover::{Accepted, Loss, Progress, RecoverError, Report};
 use millrace_server_base::env::Env;
 use millrace_server_channel::claims::{ClaimError, has_fence};
-use millrace_server_cluster::recover::{self, FirstStart, Setup};
-pub use millrace_server_cluster::recover::{Accepted, Loss, Progress, RecoverError, Report};
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 use millrace_wal::{LogSettings, Use, WalOptions};
 
 use crate::config::NodeConfig;

@@ -6,10 +6,10 @@ use millrace_server_channel::chunk_reader::ChunkReader;
 use millrace_server_channel::claims::{Claims, VoterClaims};
 use millrace_server_channel::flusher::Flusher;
 use millrace_server_channel::gc::{Garbage, GarbageCollector};
-use millrace_server_cluster::zones::stores::Stores;
 use millrace_server_segments::cache::zone::ZonePeers;
 use millrace_server_segments::cache::{PageCache, PageCacheOptions};
 use millrace_server_segments::reader::SegmentReader;
+use millrace_server_stores::stores::Stores;
 
 use crate::config::{ExpressZone, MetadataMode};
 use crate::node::NodeContext;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_raft::identity::Fenced;
+use millrace_server_backup::recover::fence;
 use millrace_server_base::patience::retry;
 use millrace_server_channel::claims::{ClaimError, Claims};
 use millrace_server_channel::losses::Survey;
-use millrace_server_cluster::recover::fence;
-use millrace_server_cluster::tasks::cell::Cell;
-use millrace_server_cluster::tasks::replace_alone::Replacement;
-use millrace_server_cluster::zones;
-use millrace_server_cluster::zones::standard::{self, StoreError};
-use millrace_server_cluster::zones::stores::Stores;
+use millrace_server_maintenance::replace_alone::Replacement;
+use millrace_server_stores::cell::Cell;
+
+use millrace_server_stores::standard::{self, StoreError};
+use millrace_server_stores::stores::Stores;
 use millrace_wal::{LogSettings, Zone};
 use tokio::task::JoinSet;
 
@@ -28,8 +28,11 @@ pub(super) async fn open(
     tasks: &mut JoinSet<()>,
 ) -> Result<Stores, NodeError> {
     let (config, meta, space) = (&context.config, &context.meta, &context.space);
-    let log = zones::logs::settings(&config.flush, &config.trims, meta);
-    tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
+    let log = millrace_server_stores::logs::settings(&config.flush, &config.trims, meta);
+    tasks.spawn(millrace_server_stores::logs::follow_version(
+        log.clone(),
+        meta.clone(),
+    ));
     let causes = || Vec::from_iter(space.shortage());
     let standard = open_standard(context, membership, &log);
     let standard = waiting::logged("opening the store", causes, standard).await?;
@@ -77,7 +80,7 @@ async fn refuse_losses(context: &NodeContext, stores: &Stores, claims: &Claims) 
     let options = wal.options();
     let survey = Survey {
         store: &*wal.stores()[0],
-        name: &zones::redacted(url),
+        name: &millrace_server_stores::redacted(url),
         meta: &context.meta,
         window: (options.inflight_chunks * options.window_factor) as u64,
     };
@@ -129,7 +132,8 @@ impl Components<'_> {
         // Renew early, because a channel's takeover waits for it. The takeover also reports a failure.
         let renewing = claims.clone();
         tasks.spawn(async move { drop(renewing.renew(Duration::MAX).await) });
-        let reclaiming = zones::replace::claim_after_replacements(claims.clone(), wals.clone());
+        let reclaiming =
+            millrace_server_stores::replace::claim_after_replacements(claims.clone(), wals.clone());
         tasks.spawn(reclaiming);
         Ok(())
     }

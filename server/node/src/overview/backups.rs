@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use millrace_api::json::Rfc3339;
+use millrace_server_backup::Schedule;
+use millrace_server_backup::archive::{Archive, Listing};
+use millrace_server_backup::format::Manifest;
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::Schedule;
-use millrace_server_cluster::backup::archive::{Archive, Listing};
-use millrace_server_cluster::backup::format::Manifest;
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 use millrace_wal::Use;
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -17,10 +17,10 @@ use tokio::time::{Instant, sleep_until};
 use self::backups::BackupList;
 use self::report::{Move, Node, Rates, Report};
 pub use self::source::{Source, Totals};
+use millrace_server_backup::Schedule;
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::top::{ByMeasure, Estimates};
-use millrace_server_cluster::backup::Schedule;
 use millrace_server_protocols::web::CellOverview;
 
 use crate::admin::top;

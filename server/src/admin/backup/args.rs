@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use millrace_server_backup::format::BackupId;
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::format::BackupId;
 
 use crate::admin::args::ReachArgs;
 use crate::times;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use millrace_api::json::Rfc3339;
+use millrace_server_backup::format::BackupId;
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::format::BackupId;
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 use serde_json::json;
 use tokio::time::timeout_at;
 use tonic::{Code, Status, Streaming};

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use millrace_api::json::Rfc3339;
+use millrace_server_backup::archive::Archive;
+use millrace_server_backup::format::Manifest;
+use millrace_server_backup::prune::{self, PruneOptions};
+use millrace_server_backup::verify::{self, VerifyEvent};
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::archive::Archive;
-use millrace_server_cluster::backup::format::Manifest;
-use millrace_server_cluster::backup::prune::{self, PruneOptions};
-use millrace_server_cluster::backup::verify::{self, VerifyEvent};
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 use millrace_wal::Use;
 use serde_json::{Value, json};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use futures::future::join_all;
 use millrace_api::config::StorageClass;
-use millrace_server_cluster::zones::location::Location;
-use millrace_server_cluster::zones::replace::ReplaceError;
 use millrace_server_node::config::zone_numbers;
+use millrace_server_stores::location::Location;
+use millrace_server_stores::replace::ReplaceError;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 

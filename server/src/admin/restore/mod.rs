@@ -8,11 +8,11 @@ use anyhow::{Context, bail};
 use clap::{Arg, Args};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::BasinName;
+use millrace_server_backup::BackupError;
 use millrace_server_base::env::Env;
-use millrace_server_cluster::backup::BackupError;
-use millrace_server_cluster::zones::redacted;
 use millrace_server_node::config::{NodeConfig, Settings};
 use millrace_server_node::restore::{Gap, Request, Restored, Scope, Step, restore};
+use millrace_server_stores::redacted;
 use serde_json::json;
 
 pub use self::stream::run as run_for_stream;

@@ -12,10 +12,10 @@ use clap::Args;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_copy::{CopyArgs, Name, Target};
 use millrace_server_base::env::Env;
-use millrace_server_cluster::zones::redacted;
 use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::Node;
 use millrace_server_node::restore::{Request, Scope, restore};
+use millrace_server_stores::redacted;
 use url::Url;
 
 use super::{RestoreArgs, show};

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use millrace_server_base::env::Env;
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, preflight};
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::printable;
 use millrace_server_base::env::Env;
-use millrace_server_cluster::zones::redacted;
+use millrace_server_stores::redacted;
 use millrace_wal::segment::SEGMENT_OBJECT_LEN_MAX;
 use millrace_wal::{LogSettings, ReadRange, Use};
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millrace_server_cluster::backup::BackupError;
-use millrace_server_cluster::backup::verify::verify;
+use millrace_server_backup::BackupError;
+use millrace_server_backup::verify::verify;
 use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_wal::fault::{Cut, Fault, Faults, Gate, Op, Rule};
 use millrace_wal::{StoreError, open_url};

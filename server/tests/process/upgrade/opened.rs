@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use millrace_raft::group::Meta;
-use millrace_server_cluster::zones::express::ExpressZones;
 use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::{Ended, Node};
+use millrace_server_stores::express::ExpressZones;
 use millrace_testkit::http_client;
 use millrace_testkit::releases::{self, Release};
 use serde_json::{Value, json};

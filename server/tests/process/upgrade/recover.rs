@@ -8,11 +8,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use millrace_server_base::env::{BoxedIo, Env, Listener, Network};
-use millrace_server_cluster::zones::location::Location;
-use millrace_server_cluster::zones::relocate::Relocation;
+use millrace_server_maintenance::replace_alone::is_replaced;
 use millrace_server_node::config::{NodeConfig, Settings};
 use millrace_server_node::node::recover::Accepted;
 use millrace_server_node::node::{Node, recover};
+use millrace_server_stores::location::Location;
+use millrace_server_stores::relocate::Relocation;
 use millrace_testkit::releases::{self, Release};
 use millrace_testkit::wait::eventually;
 
@@ -86,7 +87,7 @@ async fn recover_from_the_first_node(release: &Release) {
         accept_loss: false,
     };
     express.relocate(&relocation).await.unwrap();
-    let is_settled = async || express.is_settled(2).await.is_ok_and(|settled| settled);
+    let is_settled = async || is_replaced(&express, 2).await.is_ok_and(|settled| settled);
     eventually("the zone has moved", is_settled).await;
     // The third node had stopped, so the first one's disk had every unflushed Express record.
     kept.assert_shown_by(&node.url).await;

@@ -9,7 +9,7 @@ use millrace_server_base::lifecycle::condition::{
 };
 use millrace_server_channel::peer::pb::{Handicap, Sidelined};
 use millrace_server_cluster::leader::Control;
-use millrace_server_cluster::tasks::share::Crew;
+use millrace_server_maintenance::share::Crew;
 
 use super::Watch;
 use super::tracker::Sighting;

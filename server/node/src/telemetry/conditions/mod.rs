@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
+use millrace_server_backup::Backups;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
@@ -31,10 +32,9 @@ use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
-use millrace_server_cluster::backup::Backups;
 use millrace_server_cluster::leader::Control;
-use millrace_server_cluster::zones::express::ExpressZones;
 use millrace_server_segments::cache::PageCache;
+use millrace_server_stores::express::ExpressZones;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 

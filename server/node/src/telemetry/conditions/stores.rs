@@ -8,7 +8,7 @@ use millrace_api::config::StorageClass;
 use millrace_server_base::lifecycle::condition::{
     STORE_LOST, STORE_REFUSES, UNFLUSHED, ZONE_FOREIGN, ZONE_LACKS, ZONE_REFUSES,
 };
-use millrace_server_cluster::zones::express::{ZoneState, ZoneView};
+use millrace_server_stores::express::{ZoneState, ZoneView};
 use millrace_wal::read_marker;
 use tokio::time::sleep;
 

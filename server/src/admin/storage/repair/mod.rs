@@ -21,9 +21,9 @@ use millrace_server_base::env::Env;
 use millrace_server_channel::claims::Claims;
 use millrace_server_channel::losses::{Content, Survey};
 use millrace_server_channel::wals::Wals;
-use millrace_server_cluster::zones::{redacted, standard};
 use millrace_server_node::config::MetadataMode;
 use millrace_server_node::data_dir::create_private;
+use millrace_server_stores::{redacted, standard};
 use millrace_wal::zone::PreflightError;
 use millrace_wal::{ChunkBuilder, ChunkId, ChunkKind, ChunkMeta, Salvage, StoreError, Wal, WalOptions};
 

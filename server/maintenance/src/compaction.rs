@@ -1,0 +1,389 @@
+//! Runs the compactor for the channels of this node, and for the retired channels whose heirs they are.
+//!
+//! ```text
+//!  each round, for each channel:   small or mostly dead objects ─► merge   ─┐
+//!                                  interleaved objects          ─► sort    ─┼─► new objects, committed each time
+//!  then, for streams of the share: mostly trimmed segments      ─► shorten ─┘
+//! ```
+//!
+//! So the metadata of a stream do not grow with its age, and the store does not keep what nobody may read. What to join
+//! is decided in [`millrace_server_segments::compactor`].
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
+use millrace_api::segment::SegmentObjectId;
+use millrace_raft::error::StoreError;
+use millrace_raft::query::{SegmentObjectRecord, heir};
+use millrace_server_base::traces::{Traced, WORK};
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_segments::compactor::interleaved::{self, Interleaved, Span};
+use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
+use millrace_server_segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::field::Empty;
+
+use super::candidates::Candidates;
+use super::unreadable::Unreadable;
+
+/// Bytes that are rewritten in a second, so as not to disturb other work.
+const BYTES_PER_SECOND: u64 = 64 << 20;
+/// An object that could not be read is left out for so many rounds at first.
+const UNREAD_ROUNDS: u32 = 10;
+/// The longest that one channel is compacted in a round.
+const TURN: Duration = Duration::from_secs(600);
+/// Trimmed segments that are shortened in one round. All other compaction waits meanwhile.
+const SHORTENED_MAX: usize = 100;
+/// A stream is left alone for so long after its segment was shortened.
+const SHORTENED_PAUSE: Duration = Duration::from_secs(3600);
+
+/// The compaction on this node, for the channels that it owns.
+pub struct Compaction {
+    channels: Channels,
+    compactor: Compactor,
+    /// Streams of this node's share with a mostly trimmed first segment.
+    trimmed: MostlyTrimmed,
+    /// Streams whose segment was shortened, and when.
+    shortened: HashMap<StreamId, Instant>,
+    /// Streams whose segment could not be shortened.
+    unshortened: Unreadable<StreamId>,
+    /// Time between two rounds.
+    interval: Duration,
+    /// The last number of a compaction in each channel, and the number of attempts under it. The names of a failed
+    /// attempt are never used again.
+    begun: HashMap<(ChannelId, Epoch), (FlushSeq, u32)>,
+    candidates: Candidates,
+    /// The version of the candidates, and the channels that they came from, when a channel last had nothing to compact.
+    settled: HashMap<ChannelId, (u64, Vec<ChannelId>)>,
+    /// The streams of interleaved candidates, so that each is read only once.
+    interleaved: HashMap<ChannelId, HashMap<SegmentObjectId, Span>>,
+    /// Objects that could not be read or rewritten.
+    unread: Unreadable,
+}
+
+impl Compaction {
+    pub fn new(channels: Channels, compactor: Compactor, trimmed: MostlyTrimmed, interval: Duration) -> Self {
+        Self {
+            channels,
+            candidates: Candidates::new(compactor.meta.clone(), compactor.small_bytes),
+            settled: HashMap::new(),
+            compactor,
+            trimmed,
+            shortened: HashMap::new(),
+            unshortened: Unreadable::new(interval),
+            interval,
+            begun: HashMap::new(),
+            interleaved: HashMap::new(),
+            unread: Unreadable::new(interval.saturating_mul(UNREAD_ROUNDS)),
+        }
+    }
+
+    /// Runs until cancelled; a failed round is logged and the next one tries again.
+    pub async fn run(mut self, stop: CancellationToken) {
+        while stop
+            .run_until_cancelled(tokio::time::sleep(self.interval))
+            .await
+            .is_some()
+        {
+            let owned = self.channels.owned_epochs();
+            self.interleaved
+                .retain(|channel, _| owned.iter().any(|(id, _)| id == channel));
+            self.candidates.forget_unused();
+            if self.unread.release(Instant::now()) {
+                self.settled.clear();
+            }
+            self.unshortened.release(Instant::now());
+            self.shortened
+                .retain(|_, since| since.elapsed() < SHORTENED_PAUSE);
+            for (channel, epoch) in &owned {
+                if let Some(Err(error)) = stop.run_until_cancelled(self.merge(*channel, *epoch)).await {
+                    tracing::warn!(%channel, %error, "failed to merge segments; will retry");
+                    // The next round leaves it out.
+                    if let Some(object) = error.unread() {
+                        self.unread.failed(object, Instant::now());
+                    }
+                }
+            }
+            if let Some(Err(error)) = stop.run_until_cancelled(self.shorten(&owned)).await {
+                tracing::warn!(%error, "failed to compact trimmed segments; will retry");
+            }
+        }
+    }
+
+    /// Compacts until nothing is left that pays, or until nothing was replaced: then the same objects would be chosen
+    /// again. After [`TURN`], the other channels come first.
+    async fn merge(&mut self, channel: ChannelId, epoch: Epoch) -> Result<(), MergeError> {
+        let began = Instant::now();
+        while began.elapsed() < TURN {
+            let (small_bytes, room) = (
+                self.compactor.small_bytes,
+                self.compactor.to.space.room_to_reclaim(),
+            );
+            let sources = self.sources(channel)?;
+            let seen = (self.candidates.refresh(&sources, room.is_some())?, sources);
+            if room.is_none() && self.settled.get(&channel) == Some(&seen) {
+                return Ok(());
+            }
+            let mut objects = self.candidates.of(&seen.1);
+            objects.retain(|it| !self.unread.is_left_out(it.object));
+            let chosen = match room {
+                Some(room) => choose::within_room(&objects, small_bytes, room),
+                None => choose::objects(&objects, small_bytes),
+            };
+            if let Some(chosen) = chosen {
+                let Some(name) = self.next_name(channel, epoch)? else {
+                    return Ok(());
+                };
+                let span = trace("merge", channel, chosen.len());
+                let written = self.compactor.merge(name, &chosen).traced(span.clone()).await;
+                let written = written.inspect_err(|error| self.back_off(&chosen, error))?;
+                record(span, written);
+                if written.replaced == 0 {
+                    return Ok(());
+                }
+                tokio::time::sleep(pause_after(written.bytes)).await;
+                continue;
+            }
+            if room.is_some() {
+                // Sorting frees nothing, and needs room for a second copy.
+                return Ok(());
+            }
+            let interleaved = self.interleaved(channel, &objects).await?;
+            match interleaved::choose(&interleaved) {
+                Some(chosen) => {
+                    let span = trace("sort", channel, chosen.len());
+                    let written = self.sort(channel, epoch, &chosen).traced(span.clone()).await;
+                    let written = written.inspect_err(|error| self.back_off(&chosen, error))?;
+                    record(span, written);
+                }
+                None => {
+                    self.settled.insert(channel, seen);
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves the objects of a failed rewrite out for a while. Otherwise each round would choose them again.
+    fn back_off(&mut self, chosen: &[SegmentObjectId], error: &MergeError) {
+        if matches!(error, MergeError::Store(_) | MergeError::Meta(_)) {
+            for object in chosen {
+                self.unread.failed(*object, Instant::now());
+            }
+        }
+    }
+
+    /// Rewrites the rest of mostly trimmed segments, under names of a channel that this node owns.
+    async fn shorten(&mut self, owned: &[(ChannelId, Epoch)]) -> Result<(), MergeError> {
+        let mut tried = 0;
+        while tried < SHORTENED_MAX
+            && let Some((stream, trim)) = self.trimmed.next()
+        {
+            if self.shortened.contains_key(&stream) || self.unshortened.is_left_out(stream) {
+                continue;
+            }
+            let mut names = owned
+                .iter()
+                .map(|(channel, epoch)| self.next_name(*channel, *epoch));
+            let Some(name) = names.find_map(Result::transpose).transpose()? else {
+                return Ok(());
+            };
+            tried += 1;
+            let span = trace("shorten", name.channel, 1);
+            match self
+                .compactor
+                .shorten(name, stream, trim)
+                .traced(span.clone())
+                .await
+            {
+                Ok(written) => {
+                    self.shortened.insert(stream, Instant::now());
+                    record(span, written);
+                    tokio::time::sleep(pause_after(written.bytes)).await;
+                }
+                // It is tried again when the next walk over the streams notes it.
+                Err(error @ MergeError::NoRoom(_)) => return Err(error),
+                Err(error @ MergeError::Meta(_)) => {
+                    self.unshortened.failed(stream, Instant::now());
+                    return Err(error);
+                }
+                // Other streams do not wait for it.
+                Err(error) => {
+                    self.unshortened.failed(stream, Instant::now());
+                    tracing::warn!(%stream, %error, "failed to compact a trimmed segment; will retry");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The next number of a compaction in this channel; `None` unless this node serves it in this epoch.
+    fn next_name(&mut self, channel: ChannelId, epoch: Epoch) -> Result<Option<MergeName>, MergeError> {
+        let record = self.compactor.meta.state().channel(channel)?;
+        let Some(record) = record.filter(|record| record.epoch == epoch && record.activated) else {
+            return Ok(None);
+        };
+        let seq = FlushSeq(record.merge_seq.0 + 1);
+        let begun = self.begun.entry((channel, epoch)).or_insert((seq, 0));
+        let attempt = if begun.0 == seq { begun.1 + 1 } else { 0 };
+        *begun = (seq, attempt);
+        Ok(Some(MergeName {
+            channel,
+            epoch,
+            seq,
+            attempt,
+        }))
+    }
+
+    /// Interleaved objects that were not sorted yet.
+    async fn interleaved(
+        &mut self,
+        channel: ChannelId,
+        objects: &[SegmentObjectRecord],
+    ) -> Result<Vec<Interleaved>, MergeError> {
+        let small_bytes = self.compactor.small_bytes;
+        let is_interleaved = |object: &&SegmentObjectRecord| {
+            interleaved::is_interleaved(object, small_bytes) && !self.candidates.is_sorted(object.object)
+        };
+        let interleaved: Vec<_> = objects.iter().filter(is_interleaved).collect();
+        let there: HashSet<_> = interleaved.iter().map(|it| it.object).collect();
+        let known = self.interleaved.entry(channel).or_default();
+        known.retain(|id, _| there.contains(id));
+        let mut found = Vec::new();
+        for it in interleaved {
+            let object = it.object;
+            let span = match known.get(&object) {
+                Some(span) => Some(*span),
+                None => self.compactor.span(object).await?,
+            };
+            let Some(span) = span else {
+                self.candidates.set_sorted(object);
+                continue;
+            };
+            known.insert(object, span);
+            found.push(Interleaved {
+                object,
+                committed_at_ms: it.committed_at_ms,
+                live_runs: it.live_runs,
+                live_bytes: it.live_bytes,
+                span,
+            });
+        }
+        Ok(found)
+    }
+
+    async fn sort(
+        &mut self,
+        channel: ChannelId,
+        epoch: Epoch,
+        chosen: &[SegmentObjectId],
+    ) -> Result<Written, MergeError> {
+        let mut walk = self.compactor.walk(chosen).await?;
+        let (mut bytes, mut replaced) = (0, 0u32);
+        while let Some(name) = self.next_name(channel, epoch)?
+            && let Some(sorted) = self.compactor.sort(name, &mut walk).await?
+        {
+            bytes += sorted.bytes;
+            replaced = replaced.saturating_add(sorted.replaced);
+            tokio::time::sleep(pause_after(sorted.bytes)).await;
+        }
+        tracing::debug!(%channel, objects = chosen.len(), bytes, replaced, "sorted objects by stream");
+        for object in chosen {
+            self.candidates.set_sorted(*object);
+        }
+        Ok(Written { bytes, replaced })
+    }
+
+    /// The channels whose objects this one compacts: itself, and the retired channels whose heir it is.
+    fn sources(&self, channel: ChannelId) -> Result<Vec<ChannelId>, StoreError> {
+        let all = self.compactor.meta.state().channels()?;
+        let is_source = |source: &ChannelId| {
+            *source == channel || (heir(&all, *source) == Some(channel) && !planted(Bug::RetiredWithoutHeir))
+        };
+        Ok(all
+            .iter()
+            .map(|record| record.channel)
+            .filter(is_source)
+            .collect())
+    }
+}
+
+/// Begins the trace of one compaction, which reads from this many objects.
+fn trace(kind: &'static str, channel: ChannelId, objects: usize) -> tracing::Span {
+    tracing::info_span!(target: WORK, parent: None, "compaction", millrace.kind = kind,
+        millrace.channel = i64::from(channel.0), millrace.objects = objects as i64, millrace.bytes = Empty,
+        millrace.segments = Empty)
+}
+
+fn record(span: tracing::Span, written: Written) {
+    span.record("millrace.bytes", written.bytes as i64);
+    span.record("millrace.segments", i64::from(written.replaced));
+}
+
+fn pause_after(bytes: u64) -> Duration {
+    Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::config::StreamConfig;
+    use millrace_server_base::env::Env;
+    use millrace_server_segments::SegmentTarget;
+    use millrace_wal::{Frame, ReadRange, ZoneStore};
+
+    use super::*;
+    use millrace_server_stores::fixture::{CHANNEL, Fixture};
+
+    /// The flushes of earlier releases wrote such objects.
+    #[tokio::test]
+    async fn an_object_with_more_runs_than_a_commit_takes_is_rewritten_in_several() {
+        let (fixture, most) = (Fixture::new().await, choose::JOINED_RUNS_MAX);
+        let ids = 1 << 20..(1 << 20) + u128::from(most) + 100;
+        let streams = fixture.create_streams(ids, StreamConfig::default()).await;
+        let old = fixture.flush_one_record_each(&streams).await;
+        fixture
+            .store
+            .upload(&old.id.to_string(), &old.payload)
+            .await
+            .unwrap();
+        let compactor = Compactor {
+            env: Env::system(),
+            meta: fixture.cell.meta.clone(),
+            to: SegmentTarget {
+                store: fixture.store.clone(),
+                object_bytes: 64 << 20,
+                space: Default::default(),
+            },
+            cache: fixture.chains().cache,
+            small_bytes: 1 << 20,
+        };
+        let mut candidates = Candidates::new(compactor.meta.clone(), compactor.small_bytes);
+        for (seq, replaced, next) in [(1, most, Some(vec![old.id])), (2, 100, None)] {
+            let name = MergeName {
+                channel: CHANNEL,
+                epoch: old.id.epoch,
+                seq: FlushSeq(seq),
+                attempt: 0,
+            };
+            let written = compactor.merge(name, &[old.id]).await.unwrap();
+            assert_eq!(u64::from(written.replaced), replaced);
+            candidates.refresh(&[CHANNEL], false).unwrap();
+            assert_eq!(
+                choose::objects(&candidates.of(&[CHANNEL]), compactor.small_bytes),
+                next
+            );
+        }
+        fixture.store.delete(&old.id.to_string()).await.unwrap();
+        for stream in streams {
+            let chain = compactor.meta.state().chain(stream, 0, 1).unwrap();
+            let row = &chain[0].segment().unwrap().row;
+            let range = ReadRange::Range(row.place.offset..row.place.index_offset());
+            let bytes = fixture.store.get(&row.object.to_string(), range).await.unwrap();
+            assert_eq!(Frame::decode(&bytes.unwrap()).unwrap().header.stream, stream);
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Carries out deletions that are marked in the metadata.
+//!
+//! ```text
+//!  basin:  mark its streams, in steps ──────────────────────────────────────────────► no streams left: purge
+//!  stream: marked ─► owner stops answering, closes the streamlet ─► drop segments ─► purge, the name is free
+//! ```
+//!
+//! A mark may meet an activation or a deactivation of the stream. The stream is then in no channel's memory while its
+//! streamlet is still open, and the channel closes it at the next request or reminder. `apply` refuses a purge while
+//! anybody might still answer for the stream. Only the purge frees the name, and a stream created under it has a new
+//! id, so that old frames mean nothing to it.
+//!
+//! A stream that cannot be purged yet does not delay the others.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
+use millrace_raft::command::{
+    BULK_STREAMS_MAX, MARK_LIMIT_MAX, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams,
+};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_raft::query::StreamRecord;
+use millrace_raft::version::Feature;
+use millrace_server_base::config::Task;
+use millrace_server_base::env::Env;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_segments::manifest::Chains;
+use parking_lot::{Mutex, MutexGuard};
+use tokio_util::sync::CancellationToken;
+
+use super::share::Share;
+use super::{rounds, tolerate_refusal};
+use crate::retention::tolerate_unread;
+
+/// Time between two looks for marks.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Steps of marking in one basin before others have their turn.
+const MARKS: usize = 32;
+/// Pause between these steps, so as not to disturb other work.
+const MARK_PAUSE: Duration = Duration::from_millis(5);
+/// Streams that are read at a time.
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
+/// Streams that are purged at a time: their commands travel together.
+const PURGES: usize = 64;
+
+pub struct Deletion {
+    pub node: NodeId,
+    pub env: Env,
+    pub meta: Meta,
+    pub chains: Chains,
+    pub channels: Channels,
+    /// How long the name of a deleted stream stays taken.
+    pub grace: Duration,
+    /// Marked streams whose owner could not be told, and their channels.
+    pub untold: Mutex<BTreeMap<StreamId, ChannelId>>,
+}
+
+impl Deletion {
+    /// Runs until cancelled; a failed round is logged and the next one tries again.
+    pub async fn run(self, stop: CancellationToken) {
+        let rounds = rounds(INTERVAL, "failed to process deletions; will retry", || {
+            self.round()
+        });
+        stop.run_until_cancelled(rounds).await;
+    }
+
+    async fn round(&self) -> Result<(), MetaError> {
+        let Some(share) = Share::of_task(Task::Deletion, self.node, &self.meta.state())? else {
+            return Ok(());
+        };
+        let untold = std::mem::take(&mut *self.untold());
+        for (stream, channel) in untold {
+            self.tell_owner(stream, Some(channel)).await;
+        }
+        let mut basins = self.meta.state().deleting_basins()?;
+        basins.retain(|deleting| share.has_basin(deleting.basin.id));
+        for deleting in basins.iter().filter(|deleting| !deleting.marked) {
+            self.mark_streams(deleting.basin.id).await?;
+        }
+        self.purge_streams(share).await?;
+        for deleting in basins.iter().filter(|deleting| deleting.marked) {
+            tolerate_refusal(
+                self.meta
+                    .propose(PurgeBasin {
+                        basin: deleting.basin.id,
+                    })
+                    .await,
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn mark_streams(&self, basin: BasinId) -> Result<(), MetaError> {
+        for _ in 0..MARKS {
+            let command = MarkBasinStreams {
+                basin,
+                limit: MARK_LIMIT_MAX,
+                now_ms: self.env.now_ms(),
+            };
+            let step = self.meta.propose(command).await?;
+            stream::iter(step.marked)
+                .for_each_concurrent(PURGES, |(stream, open)| {
+                    self.tell_owner(stream, open.map(|(channel, _)| channel))
+                })
+                .await;
+            if step.done {
+                break;
+            }
+            tokio::time::sleep(MARK_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn purge_streams(&self, share: Share) -> Result<(), MetaError> {
+        let mut after = None;
+        loop {
+            let page = self.meta.state().deleting_streams(after, PAGE)?;
+            let Some(last) = page.last() else { return Ok(()) };
+            after = Some(last.cursor);
+            // They are in the order of their marks.
+            let is_last = !self.is_due(&last.stream);
+            let streams = page.into_iter().map(|deleting| deleting.stream);
+            let own = streams.filter(|stream| share.has_stream(stream.id)).collect();
+            let left = self.purge_together(own).await?;
+            stream::iter(left)
+                .map(|stream| self.purge_stream(stream))
+                .buffer_unordered(PURGES)
+                .try_collect::<()>()
+                .await?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Purges with a few entries the streams that are due, closed and short. Returns the others.
+    async fn purge_together(&self, streams: Vec<StreamRecord>) -> Result<Vec<StreamRecord>, MetaError> {
+        if !self.meta.version()?.has(Feature::BatchedLifecycle) {
+            return Ok(streams);
+        }
+        let (ready, mut left): (Vec<_>, Vec<_>) = streams
+            .into_iter()
+            .partition(|stream| stream.open.is_none() && self.is_due(stream));
+        let ids: Vec<_> = ready.iter().map(|stream| stream.id).collect();
+        let mut purges = Vec::new();
+        for group in ids.chunks(BULK_STREAMS_MAX) {
+            purges.push(self.meta.propose(PurgeStreams {
+                streams: group.to_vec(),
+                now_ms: self.env.now_ms(),
+            }));
+        }
+        try_join_all(purges).await?;
+        for id in ids {
+            left.extend(self.meta.state().stream_by_id(id)?);
+        }
+        Ok(left)
+    }
+
+    async fn purge_stream(&self, stream: StreamRecord) -> Result<(), MetaError> {
+        if let Some(open) = stream.open {
+            self.tell_owner(stream.id, Some(open.channel)).await;
+            return Ok(());
+        }
+        if !self.is_due(&stream) {
+            return Ok(());
+        }
+        // Nobody adds segments to a stream that is closed and marked.
+        let has_segments = !self.meta.state().chain(stream.id, 0, 1)?.is_empty();
+        if !has_segments || tolerate_unread(stream.id, self.chains.drop_deleted(stream.id).await)? {
+            tolerate_refusal(self.meta.propose(PurgeStream { stream: stream.id }).await)?;
+        }
+        Ok(())
+    }
+
+    fn is_due(&self, stream: &StreamRecord) -> bool {
+        let grace_ms = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
+        let marked_at_ms = stream.deletion.map_or(0, |deletion| deletion.at_ms);
+        marked_at_ms.saturating_add(grace_ms) <= self.env.now_ms()
+    }
+
+    /// Tells the owner of a marked stream, which then stops answering for it and closes its streamlet.
+    async fn tell_owner(&self, stream: StreamId, channel: Option<ChannelId>) {
+        let Some(channel) = channel else { return };
+        let told = match self.channels.get(channel) {
+            Ok(Some(owner)) => self.channels.tell(&owner, stream).await,
+            Ok(None) | Err(_) => false,
+        };
+        if !told {
+            // It is told in the next round. The next owner of the channel knows the mark.
+            self.untold().insert(stream, channel);
+        }
+    }
+
+    fn untold(&self) -> MutexGuard<'_, BTreeMap<StreamId, ChannelId>> {
+        self.untold.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::name::BasinName;
+    use millrace_raft::command::{CloseStreamlet, DeleteBasin};
+
+    use super::*;
+    use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE, STREAM};
+
+    async fn delete_basin(fixture: &Fixture) -> Deletion {
+        let meta = fixture.cell.meta.clone();
+        let name = BasinName::new("basin-one").unwrap();
+        meta.propose(DeleteBasin {
+            name,
+            id: None,
+            now_ms: 2,
+        })
+        .await
+        .unwrap();
+        Deletion {
+            node: NODE,
+            env: Env::system(),
+            chains: fixture.chains(),
+            channels: Channels::new(NODE, meta.clone(), None),
+            meta,
+            grace: Duration::ZERO,
+            untold: Mutex::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_basin_of_more_streams_than_a_step_is_marked_in_one_round() {
+        let fixture = Fixture::new().await;
+        fixture.pad_streams(MARK_LIMIT_MAX.into()).await;
+        let deletion = delete_basin(&fixture).await;
+        deletion.mark_streams(BasinId(1)).await.unwrap();
+        assert!(deletion.meta.state().deleting_basins().unwrap()[0].marked);
+    }
+
+    #[tokio::test]
+    async fn one_round_purges_past_a_page_of_open_streams_and_past_missing_manifests() {
+        let fixture = Fixture::new().await;
+        let streams = fixture.pad_streams(5).await;
+        let open = &streams[..PAGE];
+        fixture.activate(open).await;
+        for manifest in &fixture.flush_and_pack_three().await[1..] {
+            fixture.cell.segments.delete(&manifest.to_string()).await.unwrap();
+        }
+        let close = CloseStreamlet {
+            stream: STREAM,
+            streamlet: fixture.activate(&[STREAM]).await[0],
+            channel: CHANNEL,
+            epoch: fixture.channel().epoch,
+        };
+        let deletion = delete_basin(&fixture).await;
+        deletion.mark_streams(BasinId(1)).await.unwrap();
+        deletion.meta.propose(close).await.unwrap();
+        deletion.round().await.unwrap();
+        let left = deletion.meta.state().streams_after(None, 0).unwrap();
+        assert_eq!(left.iter().map(|stream| stream.id).collect::<Vec<_>>(), open);
+    }
+}

@@ -1,0 +1,176 @@
+//! Deletes segment objects that no segment names any more.
+//!
+//! The metadata list them as dead. After `grace` their bytes are deleted, then their rows. Before that the node renews
+//! its claim: a copy of the data directory from before their death would still need them. A running backup
+//! postpones all this for the objects that it [holds](millrace_server_stores::holds).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use millrace_api::id::NodeId;
+use millrace_api::segment::SegmentObjectId;
+use millrace_raft::command::ForgetObjects;
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_server_base::config::Task;
+use millrace_server_base::env::Env;
+use millrace_server_channel::claims::Claims;
+use millrace_server_stores::holds::Holds;
+use millrace_wal::ZoneStore;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::share::Share;
+use super::{rounds, tolerate_refusal};
+
+/// Time between two looks for dead objects.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Objects that are read at a time.
+const PAGE: usize = if cfg!(test) { 2 } else { 256 };
+/// Objects that are deleted at a time.
+const DELETES: usize = 8;
+
+pub struct DeadObjects {
+    pub node: NodeId,
+    pub env: Env,
+    pub meta: Meta,
+    pub store: Arc<dyn ZoneStore>,
+    pub claims: Claims,
+    pub holds: Holds,
+    /// Time for readers that have begun with an object to finish.
+    pub grace: Duration,
+    /// `None` on a standalone node, where one clock dates an object's death and measures its grace.
+    pub applied: Option<Mutex<Applied>>,
+}
+
+/// When this node had applied which log index, the oldest first. The grace is measured with it as well, because the wall
+/// clock of this node, or of the one that dated a death, may be wrong.
+#[derive(Default)]
+pub struct Applied(VecDeque<(Instant, u64)>);
+
+impl Applied {
+    /// Notes the present index. Returns one that had been applied at least `grace` ago, or 0.
+    fn before(&mut self, grace: Duration, index: u64, now: Instant) -> u64 {
+        self.0.push_back((now, index));
+        let is_old = |(at, _): &&(Instant, u64)| now.duration_since(*at) >= grace;
+        let old = self.0.iter().take_while(is_old).count();
+        self.0.drain(..old.saturating_sub(1));
+        if old == 0 { 0 } else { self.0[0].1 }
+    }
+}
+
+impl DeadObjects {
+    /// Runs until cancelled; a failed round is logged and the next one tries again.
+    pub async fn run(self, stop: CancellationToken) {
+        let held_up = "failed to delete unreferenced segment objects; will retry";
+        stop.run_until_cancelled(rounds(INTERVAL, held_up, || self.round()))
+            .await;
+    }
+
+    async fn round(&self) -> Result<(), MetaError> {
+        let index = self.meta.applied_index();
+        let aged_through = self.applied.as_ref().map_or(u64::MAX, |applied| {
+            applied.lock().before(self.grace, index, Instant::now())
+        });
+        let state = self.meta.state();
+        let Some(share) = Share::of_task(Task::Gc, self.node, &state)? else {
+            return Ok(());
+        };
+        let grace_ms = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
+        let mut after = None;
+        loop {
+            let mut page = state.dead_objects(after, PAGE)?;
+            page.retain(|dead| dead.cursor.log_index() <= aged_through);
+            if let Some(held_after) = self.holds.keep_after() {
+                page.retain(|dead| dead.cursor.log_index() <= held_after);
+            }
+            let Some(last) = page.last() else { return Ok(()) };
+            after = Some(last.cursor);
+            let now_ms = self.env.now_ms();
+            let mut due = Vec::new();
+            for dead in page {
+                if dead.dead_at_ms.saturating_add(grace_ms) <= now_ms && share.has_object(dead.object) {
+                    due.push(dead.object);
+                }
+            }
+            if due.is_empty() {
+                continue;
+            }
+            // An older copy of the metadata still needs these objects.
+            if let Err(error) = self.claims.renew(self.grace).await {
+                tracing::info!(%error, "failed to renew the store claim; postponing deletion of unreferenced segment objects");
+                return Ok(());
+            }
+            let deleted: Vec<_> = stream::iter(due)
+                .map(|object| self.delete(object))
+                .buffer_unordered(DELETES)
+                .filter_map(std::future::ready)
+                .collect()
+                .await;
+            if !deleted.is_empty() {
+                tolerate_refusal(self.meta.propose(ForgetObjects { objects: deleted }).await)?;
+            }
+        }
+    }
+
+    /// Returns the object if it is deleted now.
+    async fn delete(&self, object: SegmentObjectId) -> Option<SegmentObjectId> {
+        match self.store.delete(&object.to_string()).await {
+            Ok(()) => Some(object),
+            Err(error) => {
+                tracing::info!(%object, %error, "failed to delete an unreferenced segment object; will retry");
+                None
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
+
+    use super::*;
+    use millrace_server_stores::fixture::{Fixture, NODE};
+
+    #[test]
+    fn an_index_counts_when_it_has_been_applied_for_the_whole_grace() {
+        let (mut applied, start) = (Applied::default(), Instant::now());
+        let aged = [1, 3, 5, 6, 9, 100].map(|second: u64| {
+            applied.before(
+                Duration::from_secs(4),
+                second * 10,
+                start + Duration::from_secs(second),
+            )
+        });
+        assert_eq!(aged, [0, 0, 10, 10, 50, 90]);
+        assert_eq!(applied.0.len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_page_that_fails_does_not_stop_the_round_and_is_retried_in_the_next() {
+        let (fixture, faults) = (Fixture::new().await, Faults::new(1));
+        let mut dead = Vec::new();
+        for slot in 1..=5 {
+            dead.push(fixture.flush_and_trim(1, slot).await.to_string());
+        }
+        faults.add(Rule::new(Fault::FailBefore).op(Op::Delete).times(PAGE as u64));
+        let task = DeadObjects {
+            node: NODE,
+            env: Env::system(),
+            meta: fixture.cell.meta.clone(),
+            store: Arc::new(FaultStore::new(fixture.store.clone(), faults)),
+            claims: fixture.claims(),
+            holds: Holds::default(),
+            grace: Duration::ZERO,
+            applied: None,
+        };
+        for left in [&dead[..PAGE], &[]] {
+            task.round().await.unwrap();
+            assert_eq!(fixture.keys().await, left);
+            assert_eq!(task.meta.state().dead_objects(None, 0).unwrap().len(), left.len());
+        }
+    }
+}

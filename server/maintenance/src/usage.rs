@@ -1,0 +1,366 @@
+//! Reads off how much every stream and basin stores, and folds what was counted long ago. The leader does it.
+//!
+//! The metadata name all segments, so that nobody has to be asked. What waits for a flush is not in them yet. Streams that
+//! are being deleted, and segments that are wholly trimmed, store nothing any more for whoever pays.
+//!
+//! The stream index has the sum of each basin and lists the streams that changed since their last reading. A round notes
+//! all basins and one page of these streams; the other pages follow before the next round, at a bounded share of the
+//! time. Until the index is complete, a round walks over all streams and notes at most a page of them.
+//!
+//! Each reading makes its stream's row longer. So on average a round adds at most a page of readings to streams that
+//! already have one: after a pass over the list that added more, rounds note only basins until that holds again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millrace_api::id::{BasinId, StreamId};
+use millrace_api::name::BasinName;
+use millrace_raft::command::FoldUsage;
+use millrace_raft::error::{MetaError, StoreError};
+use millrace_raft::group::{Meta, Role};
+use millrace_raft::query::Holder;
+use millrace_raft::version::Feature;
+use millrace_server_base::metrics::Registry;
+use millrace_server_base::usage::reports::Reports;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+/// Streams that are read at a time, and basins that are folded with one command.
+const PAGE: usize = if cfg!(test) { 2 } else { 512 };
+const FOLDED_MAX: usize = 8;
+/// Pause between two pages, so as not to disturb other work.
+const STEP_PAUSE: Duration = Duration::from_millis(5);
+/// A walk may take this part of the time. Then streams are read off less often.
+const SHARE: u32 = 20;
+/// The pause after a further page of changed streams, as a multiple of the time that noting it took.
+const PAGE_PAUSE_FACTOR: u32 = 9;
+/// Streams whose change is noted at a time.
+const STREAMS_MAX: usize = if cfg!(test) { 4 } else { 1000 };
+/// Minutes between two looks for what can be folded.
+const FOLD_EVERY: u32 = 60;
+
+/// Streams whose bytes differ from their last reading, and the bytes of each basin.
+type Measured = (Vec<(Holder, u64)>, BTreeMap<BasinId, u64>);
+
+/// What all streams stored at the last measurement in this node's term as leader. Clones share it.
+#[derive(Clone)]
+pub struct StoredBytes {
+    meta: Meta,
+    /// The term and the bytes.
+    measured: Arc<Mutex<Option<(u64, u64)>>>,
+}
+
+impl StoredBytes {
+    pub fn new(meta: Meta) -> Self {
+        Self {
+            meta,
+            measured: Arc::default(),
+        }
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Metered bytes of flushed, untrimmed records in all streams. Only the leader reports it";
+        registry
+            .computed(self.clone())
+            .gauge_if_known("stored_bytes", help, Self::get);
+    }
+
+    fn get(&self) -> Option<u64> {
+        let (term, bytes) = (*self.measured.lock())?;
+        let now = self.meta.metrics();
+        (now.role == Role::Leader && now.term == term).then_some(bytes)
+    }
+
+    fn set(&self, bytes: u64) {
+        *self.measured.lock() = Some((self.meta.metrics().term, bytes));
+    }
+}
+
+pub struct StorageUsage {
+    meta: Meta,
+    total: StoredBytes,
+    reports: Arc<Reports>,
+    interval: Duration,
+    /// Streams before this one had their turn.
+    turn: StreamId,
+    /// The last changed stream that was taken from the index; `None` at the end of its list.
+    noted: Option<StreamId>,
+    /// Readings that the last pass added to streams that had one, less a page for each round that has waited since.
+    repeated: usize,
+    fold_at: u32,
+}
+
+impl StorageUsage {
+    pub fn new(meta: Meta, reports: Arc<Reports>, total: StoredBytes, interval: Duration) -> Self {
+        Self {
+            meta,
+            total,
+            reports,
+            interval,
+            turn: StreamId(0),
+            noted: None,
+            repeated: 0,
+            fold_at: 0,
+        }
+    }
+
+    /// Runs until cancelled.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let rounds = async {
+            let mut next = Instant::now() + self.interval;
+            loop {
+                sleep_until(next).await;
+                let begun = Instant::now();
+                if let Err(error) = self.round().await {
+                    tracing::warn!(%error, "failed to measure the storage usage of streams; will retry");
+                }
+                next = Instant::now() + self.interval.max(begun.elapsed() * SHARE);
+                if let Err(error) = self.note_further_streams(next).await {
+                    tracing::info!(%error, "failed to report the storage usage of streams; will retry");
+                }
+            }
+        };
+        stop.run_until_cancelled(rounds).await;
+    }
+
+    async fn round(&mut self) -> Result<(), MetaError> {
+        if self.meta.metrics().role != Role::Leader || !self.meta.version()?.has(Feature::Usage) {
+            return Ok(());
+        }
+        let Some(minute) = self.reports.settled_minute() else {
+            return Ok(());
+        };
+        let (mut changed, basins) = match self.indexed_basins()? {
+            Some(basins) => (self.page_of_round()?, basins),
+            None => self.walk().await?,
+        };
+        self.total
+            .set(basins.values().copied().fold(0, u64::saturating_add));
+        let mut named: BTreeMap<BasinName, u64> = BTreeMap::new();
+        for (basin, bytes) in basins {
+            if let Some(basin) = self.meta.state().basin_by_id(basin)? {
+                named.insert(basin.name, bytes);
+            }
+        }
+        // Those that have no streams any more, too.
+        let used = self.meta.state().used_basins()?;
+        for name in &used {
+            named.entry(name.clone()).or_default();
+        }
+        for (name, bytes) in named {
+            let holder = Holder::Basin(name);
+            if self.has_changed(&holder, bytes)? {
+                changed.push((holder, bytes));
+            }
+        }
+        self.reports.note_stored(minute, changed);
+        if minute >= self.fold_at {
+            self.fold(used, minute).await?;
+            self.fold_at = minute + FOLD_EVERY;
+        }
+        Ok(())
+    }
+
+    /// `None` unless the index is complete. Read at one moment, because a rebuild clears the sums.
+    fn indexed_basins(&self) -> Result<Option<BTreeMap<BasinId, u64>>, StoreError> {
+        self.meta.state().at_once(|view| {
+            if !view.is_indexed()? {
+                return Ok(None);
+            }
+            Ok(Some(view.basin_bytes()?.into_iter().collect()))
+        })
+    }
+
+    /// Continues the pass over the changed streams, or begins one if the last is long enough ago.
+    fn page_of_round(&mut self) -> Result<Vec<(Holder, u64)>, StoreError> {
+        if self.noted.is_none() {
+            self.repeated = self.repeated.saturating_sub(STREAMS_MAX);
+            if self.repeated > 0 {
+                return Ok(Vec::new());
+            }
+        }
+        self.next_changed()
+    }
+
+    /// The next page of the index's list of changed streams.
+    fn next_changed(&mut self) -> Result<Vec<(Holder, u64)>, StoreError> {
+        let page = self.meta.state().unnoted_streams(self.noted, STREAMS_MAX)?;
+        self.noted = page.last().map(|(stream, _)| *stream);
+        let mut changed = Vec::with_capacity(page.len());
+        for (stream, bytes) in page {
+            let holder = Holder::Stream(stream);
+            self.repeated += usize::from(!self.meta.state().stored(&holder)?.is_empty());
+            changed.push((holder, bytes));
+        }
+        Ok(changed)
+    }
+
+    /// Goes on to the end of that list, or until the next round is due.
+    async fn note_further_streams(&mut self, until: Instant) -> Result<(), MetaError> {
+        while self.noted.is_some() && Instant::now() < until {
+            let may_note = self.meta.metrics().role == Role::Leader && self.meta.state().is_indexed()?;
+            let Some(minute) = self.reports.settled_minute().filter(|_| may_note) else {
+                break;
+            };
+            let begun = Instant::now();
+            let changed = self.next_changed()?;
+            self.reports.note_stored(minute, changed);
+            self.reports.send().await?;
+            let pause = STEP_PAUSE.max(begun.elapsed() * PAGE_PAUSE_FACTOR);
+            sleep_until(until.min(Instant::now() + pause)).await;
+        }
+        Ok(())
+    }
+
+    async fn walk(&mut self) -> Result<Measured, MetaError> {
+        let mut changed = Vec::new();
+        let mut basins: BTreeMap<BasinId, u64> = BTreeMap::new();
+        let (mut after, mut next_turn) = (None, StreamId(0));
+        loop {
+            let page = self.meta.state().streams_after(after, PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.id);
+            for stream in page.into_iter().filter(|stream| stream.deletion.is_none()) {
+                let bytes = self.meta.state().stored_bytes(&stream)?;
+                let sum = basins.entry(stream.basin).or_default();
+                *sum = sum.saturating_add(bytes);
+                let holder = Holder::Stream(stream.id);
+                if stream.id < self.turn || !self.has_changed(&holder, bytes)? {
+                    continue;
+                }
+                match changed.len() < STREAMS_MAX {
+                    true => changed.push((holder, bytes)),
+                    false if next_turn == StreamId(0) => next_turn = stream.id,
+                    false => {}
+                }
+            }
+            sleep(STEP_PAUSE).await;
+        }
+        self.turn = next_turn;
+        Ok((changed, basins))
+    }
+
+    fn has_changed(&self, holder: &Holder, bytes: u64) -> Result<bool, StoreError> {
+        let latest = self.meta.state().stored(holder)?.latest();
+        Ok(latest.map_or(0, |latest| latest.bytes) != bytes)
+    }
+
+    async fn fold(&self, basins: Vec<BasinName>, now_minute: u32) -> Result<(), MetaError> {
+        let state = || self.meta.state();
+        let mut due = Vec::new();
+        for basin in basins {
+            if state().can_fold_usage(Some(&basin), now_minute)? {
+                due.push(basin);
+            }
+            tokio::task::yield_now().await;
+        }
+        if due.is_empty() && !state().can_fold_usage(None, now_minute)? {
+            return Ok(());
+        }
+        for basins in due.chunks(FOLDED_MAX).chain(due.is_empty().then_some(&[][..])) {
+            let basins = basins.to_vec();
+            self.meta.propose(FoldUsage { basins, now_minute }).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_server_base::clock::CellClock;
+    use millrace_server_base::env::Env;
+    use millrace_server_base::usage::Usage;
+
+    use super::*;
+    use millrace_server_stores::fixture::{Fixture, NODE, STREAM};
+
+    fn storage_usage(meta: &Meta) -> StorageUsage {
+        let env = Env::system();
+        let clock = CellClock::alone(env.ambient.clone());
+        let reports = Reports::new(NODE, &env, meta.clone(), clock, Usage::new(meta.clone()));
+        let total = StoredBytes::new(meta.clone());
+        StorageUsage::new(meta.clone(), Arc::new(reports), total, Duration::ZERO)
+    }
+
+    /// One round, and all the time that the further streams need.
+    async fn note_all(usage: &mut StorageUsage) {
+        usage.round().await.unwrap();
+        let until = Instant::now() + Duration::from_secs(3600);
+        usage.note_further_streams(until).await.unwrap();
+        usage.reports.send().await.unwrap();
+    }
+
+    fn noted(meta: &Meta, holder: &Holder) -> Option<u64> {
+        meta.state().stored(holder).unwrap().latest().map(|it| it.bytes)
+    }
+
+    fn basin() -> Holder {
+        Holder::Basin(BasinName::new("basin-one").unwrap())
+    }
+
+    #[tokio::test]
+    async fn readings_follow_flushes_and_trims_before_and_after_the_index_is_built() {
+        let fixture = Fixture::new().await;
+        fixture.pad_streams(4).await;
+        let meta = &fixture.cell.meta;
+        let mut usage = storage_usage(meta);
+        let both = || [basin(), Holder::Stream(STREAM)].map(|holder| noted(meta, &holder));
+        fixture.finalize().await;
+        fixture.flush(1, 1).await;
+        note_all(&mut usage).await;
+        assert_eq!(both(), [Some(100); 2]);
+        fixture.index().await;
+        fixture.flush(1, 2).await;
+        note_all(&mut usage).await;
+        assert_eq!((both(), usage.total.get()), ([Some(200); 2], Some(200)));
+        let before = meta.applied_index();
+        note_all(&mut usage).await;
+        assert_eq!(meta.applied_index(), before, "nothing has changed");
+        fixture.flush_a_trim(1, 3).await;
+        note_all(&mut usage).await;
+        assert_eq!(both(), [Some(0); 2]);
+    }
+
+    #[tokio::test]
+    async fn more_changed_streams_than_a_page_are_noted_before_the_next_round() {
+        let fixture = Fixture::new().await;
+        let meta = &fixture.cell.meta;
+        fixture.index().await;
+        let count = STREAMS_MAX as u128 + 10;
+        let streams = fixture.create_streams(1..count + 1, Default::default()).await;
+        fixture.flush_one_record_each(&streams).await;
+        note_all(&mut storage_usage(meta)).await;
+        for stream in &streams {
+            assert_eq!(noted(meta, &Holder::Stream(*stream)), Some(100), "{stream}");
+        }
+        assert_eq!(noted(meta, &basin()), Some(100 * streams.len() as u64));
+    }
+
+    #[tokio::test]
+    async fn rounds_leave_streams_out_only_after_more_than_a_page_of_repeated_readings() {
+        for (repeated, waits) in [(0, false), (STREAMS_MAX, false), (STREAMS_MAX + 1, true)] {
+            let fixture = Fixture::new().await;
+            let meta = &fixture.cell.meta;
+            fixture.index().await;
+            let streams = fixture
+                .create_streams(1..STREAMS_MAX as u128 + 2, Default::default())
+                .await;
+            fixture.flush_one_record_each(&streams).await;
+            let mut usage = storage_usage(meta);
+            let earlier = streams[..repeated].iter().map(|id| (Holder::Stream(*id), 1));
+            usage.reports.note_stored(1, earlier.collect());
+            usage.reports.send().await.unwrap();
+            note_all(&mut usage).await;
+
+            fixture.flush(1, 1).await;
+            note_all(&mut usage).await;
+            let stream = Holder::Stream(STREAM);
+            assert_eq!(noted(meta, &stream).is_none(), waits, "{repeated}");
+            assert_eq!(noted(meta, &basin()), Some(100 * (streams.len() as u64 + 1)));
+            note_all(&mut usage).await;
+            assert_eq!(noted(meta, &stream), Some(100));
+        }
+    }
+}
