@@ -1,60 +1,34 @@
-//! Compiles the crate's protobuf messages, and declares the codecs of its commands. No `protoc` is needed.
+//! Compiles the crate's protobuf messages, which share a package with those of `millrace-metadata`. No `protoc` is
+//! needed.
 
-use std::path::Path;
-
-use protox::prost_reflect::DescriptorPool;
-
-const FILES: [&str; 7] = [
+const FILES: [&str; 4] = [
     "millrace/raft/v1/bucket.proto",
-    "millrace/raft/v1/common.proto",
-    "millrace/raft/v1/command.proto",
     "millrace/raft/v1/forward.proto",
     "millrace/raft/v1/log.proto",
     "millrace/raft/v1/rpc.proto",
-    "millrace/raft/v1/state.proto",
-];
-
-/// Commands whose struct differs from their message. `src/codec/command.rs` declares these.
-const IRREGULAR_COMMANDS: &[&str] = &[
-    "CheckState",
-    "RaiseSecurity",
-    "RecordUsage",
-    "RegisterFrontend",
-    "RegisterWorker",
-    "RegisterZone",
-    "RelocateZone",
-    "SetSecurity",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(FILES, ["proto"])?;
-    let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
-    let commands = Path::new(&std::env::var("OUT_DIR")?).join("commands.rs");
-    std::fs::write(commands, declare_commands(&pool))?;
-    prost_build::Config::new().compile_fds(descriptors)?;
+    let metadata = std::env::var("DEP_MILLRACE_METADATA_PROTO_DIR")?;
+    let descriptors = protox::compile(FILES, ["proto", &metadata])?;
+    let mut config = prost_build::Config::new();
+    for file in descriptors.file.iter().filter(|it| !FILES.contains(&it.name())) {
+        let messages = file.message_type.iter().map(|it| it.name());
+        let enums = file.enum_type.iter().map(|it| it.name());
+        // The orphan rule allows a codec for openraft's `LogId` only if its message is generated here too.
+        for name in messages.chain(enums).filter(|name| *name != "LogId") {
+            config.extern_path(
+                format!(".millrace.raft.v1.{name}"),
+                format!("::millrace_metadata::pb::{name}"),
+            );
+        }
+    }
+    config.compile_fds(descriptors)?;
     let service = protox::compile(["millrace/node/v1/group.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")
         .build_transport(false)
         .compile_fds(service)?;
     Ok(())
-}
-
-/// The macro calls that `src/codec/command.rs` includes: the fields of each regular command, and the names of all.
-fn declare_commands(pool: &DescriptorPool) -> String {
-    let command = pool.get_message_by_name("millrace.raft.v1.Command");
-    let (mut code, mut names) = (String::new(), Vec::new());
-    for variant in command.expect("command.proto defines it").fields() {
-        let mut name = variant.json_name().to_owned();
-        name[..1].make_ascii_uppercase();
-        if !IRREGULAR_COMMANDS.contains(&name.as_str()) {
-            let kind = variant.kind();
-            let fields = kind.as_message().expect("a command is a message").fields();
-            let fields: Vec<_> = fields.map(|field| format!("r#{}", field.name())).collect();
-            code += &format!("messages!({name} = pb::{name} {{ {} }};);\n", fields.join(", "));
-        }
-        names.push(name);
-    }
-    code + &format!("command_kinds!({});\n", names.join(" "))
 }

@@ -17,7 +17,7 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MILLRACE_CACHE/target}"
 # Cargo recompiles a crate whenever its features differ. These options select the same features for the program as for
 # the tests, so that they share one build; `make check` verifies that. They leave out jemalloc, which is slow to compile.
 DEV_BUILD=(--locked --workspace --no-default-features --features
-  'millrace-raft/probe,millrace-wal/testing,millrace-server-base/testing,millrace-server-stores/testing')
+  'millrace-metadata/probe,millrace-wal/testing,millrace-server-base/testing,millrace-server-stores/testing')
 
 # Cargo, with the RocksDB archive for the profile that the arguments select. The archive is built if it is missing.
 cargo() {

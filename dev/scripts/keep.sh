@@ -15,8 +15,8 @@ die() { echo "keep.sh: $*" >&2; exit 1; }
 commit=$(git rev-parse --verify --quiet --short=7 "$1^{commit}") || die "there is no commit $1"
 kept="dev/releases/$commit"
 [ ! -e "$kept" ] || die "$kept is there, and is never written anew"
-git diff --quiet "$commit" -- api/src api/proto raft/src raft/proto 'server/*/proto/*' ':!*/tests/*' ':!*/tests.rs' \
-  || die "what is checked out is not $commit"
+git diff --quiet "$commit" -- api/src api/proto raft/{,metadata/}{src,proto} 'server/*/proto/*' \
+  ':!*/tests/*' ':!*/tests.rs' ':!raft/metadata/src/testing' || die "what is checked out is not $commit"
 
 MILLRACE_BIN=$(dev/scripts/release.sh "$commit")
 source dev/scripts/env.sh
@@ -29,7 +29,7 @@ chmod 755 "$new"
 export MILLRACE_BIN MILLRACE_KEEP=$new
 
 mkdir "$new/proto"
-cp -r api/proto/. raft/proto/. server/*/proto/. "$new/proto"
+cp -r api/proto/. raft/proto/. raft/metadata/proto/. server/*/proto/. "$new/proto"
 cargo test "${DEV_BUILD[@]}" --quiet --lib keep_a_log -- --ignored
 cargo test "${DEV_BUILD[@]}" --quiet --test process keep_a -- --ignored --test-threads=1
 mv -T "$new" "$kept"

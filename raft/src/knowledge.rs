@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::command::{Command, Response};
-use crate::refused::Refused;
+use millrace_metadata::command::{Command, Response};
+use millrace_metadata::refused::Refused;
 
 /// What a member's program makes of messages and rows, where it is not this one. Tests have members of an earlier release
 /// by it, which loses in silence what it does not know.

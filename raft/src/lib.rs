@@ -1,36 +1,17 @@
-//! The metadata of a cell, and the Raft group that keeps them.
+//! Replicates and stores the metadata, whose commands and invariants are in [`millrace_metadata`].
 //!
 //! ```text
 //!  any node                    leader                  every member
-//!  group::Meta::propose ─────► log, on a majority ───► apply ─► state ─► query::StateReader
+//!  group::Meta::propose ─────► log, on a majority ───► apply ─► state ─► reader::StateReader
 //! ```
-//!
-//! A [`command::Command`] carries everything that depends on time, on chance or on the caller, so that every replica
-//! reaches the same state. The rules that hold for it:
-//!
-//! - **Ownership.** A channel has one owner at a time, `(node, incarnation)`. Each assignment begins an epoch, one
-//!   higher than the last. An epoch is activated, and numbers records, only after every earlier one is sealed.
-//! - **Sealing.** The current epoch seals the earlier ones, oldest first, each once. What the log says about the end of
-//!   an epoch is the only truth about it.
-//! - **Flushing.** One entry moves a channel's checkpoint and names the segments. So every record is either in segments
-//!   or in the chunks that a replay reads. The segments of a stream have no gap and no overlap.
-//! - **Placing.** A stream is open on one channel at a time, and each opening is a streamlet. It is deactivated or moves only
-//!   when all of it is in segments, so whoever opens it next needs nothing of earlier chunks.
-//! - **Deletion.** A segment goes when nobody may read it, an object when no segment names it. The state lists the
-//!   bytes to delete until somebody reports that they are deleted.
-//! - **Names.** A name leads to one id at a time. It is free again when its stream is purged, and a stream is purged
-//!   only when nobody can still answer for it.
-//! - **Versions.** Members of several releases reach the same state, because all keep to the cluster's [`version`]. What
-//!   a command does at one version it does at that version for ever.
 //!
 //! The modules say more: [`group`] about proposals, reads and members, [`store`] about what is on disk, [`grpc`] about
 //! how members reach each other, [`bucket`] about a standalone node that keeps its log in the object store. RocksDB is
 //! used in [`store`] and nowhere else.
 
-pub mod apply;
 pub mod bucket;
+mod change;
 mod codec;
-pub mod command;
 pub mod error;
 pub mod group;
 pub mod grpc;
@@ -38,14 +19,16 @@ pub mod identity;
 pub mod knowledge;
 pub mod network;
 pub mod offline;
+mod outcome;
 mod pb;
-pub mod query;
-pub mod record;
-pub mod refused;
-pub mod state;
+pub mod reader;
 pub mod store;
 mod types;
-pub mod version;
 
+// Shared as source, because a feature would add proptest to the build of `make run`.
+#[allow(dead_code)]
+#[path = "../metadata/src/testing/mod.rs"]
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;

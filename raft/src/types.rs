@@ -1,9 +1,9 @@
 //! The group's types, under the names that the consensus library wants.
 
-use crate::command::Command;
-use crate::command::Response;
-use crate::record::MemberNode;
-use crate::refused::Refused;
+use millrace_metadata::command::Command;
+use millrace_metadata::command::Response;
+use millrace_metadata::record::MemberNode;
+use millrace_metadata::refused::Refused;
 
 /// The answer of a log entry; `None` for an entry without a command.
 pub type EntryOutcome = Option<Result<Response, Refused>>;

@@ -15,8 +15,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
 use millrace_api::id::{ChannelId, NodeId, StreamId};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChannelRecord, View};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChannelRecord, View};
 use millrace_server_node::config::Role;
 
 use crate::cluster::{SimNode, members};

@@ -1,11 +1,11 @@
 //! Summarizes an object of the log for an operator, without its rows or commands.
 
+use millrace_metadata::version::VERSION_MAX;
 use prost::Message;
 
 use super::format::{self, LOG_MAGIC, MANIFEST_MAGIC, PART_MAGIC};
 use crate::pb;
 use crate::pb::bucket_log_object::Body;
-use crate::version::VERSION_MAX;
 
 type Fields = Vec<(&'static str, String)>;
 

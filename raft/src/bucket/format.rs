@@ -9,16 +9,16 @@
 //! ```
 
 use bytes::Bytes;
+use millrace_metadata::codec::{DecodeError, Proto, from_proto, required, strictly};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::Pair;
+use millrace_metadata::state::txn::Changes;
+use millrace_metadata::version::{Feature, Version};
 use prost::Message;
 
-use crate::codec::{DecodeError, Proto, from_proto, required, strictly};
-use crate::error::StoreError;
 use crate::pb;
-use crate::state::keys::Family;
-use crate::state::kv::Pair;
-use crate::state::txn::Changes;
 use crate::types::Entry;
-use crate::version::{Feature, Version};
 
 pub const LOG: &str = "meta/log/";
 pub const STATES: &str = "meta/state/";

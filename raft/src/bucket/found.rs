@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use millrace_metadata::record::{Applied, LogPosition};
+use millrace_metadata::state::table::{AppliedTable, ReadTable, VersionTable};
+use millrace_metadata::state::txn::Txn;
 use millrace_wal::ZoneStore;
 
 use super::format::{self, Manifest};
 use super::objects::{Holder, Objects};
 use super::{Cursor, Thresholds};
 use crate::error::MetaError;
-use crate::record::{Applied, LogPosition};
-use crate::state::table::{AppliedTable, ReadTable, VersionTable};
-use crate::state::txn::Txn;
 use crate::store::state::StateDb;
 
 const FIRST_SLOT: u64 = 1;

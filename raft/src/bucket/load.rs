@@ -7,17 +7,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::version::Version;
 use millrace_wal::ZoneStore;
 
 use super::format::{self, Body};
 use super::objects::Objects;
-use crate::error::{MetaError, StoreError};
+use crate::error::MetaError;
 use crate::knowledge::Knowledge;
 use crate::store::blocking::Blocking;
 use crate::store::cache;
 use crate::store::machine::Machine;
 use crate::types::Entry;
-use crate::version::Version;
 
 const PARTS_AT_ONCE: usize = 16;
 const OBJECTS_AT_ONCE: usize = 64;

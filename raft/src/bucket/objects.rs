@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
+use millrace_metadata::error::StoreError;
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError as RequestError, StoreHandle, ZoneStore};
 
 use super::format;
-use crate::error::{MetaError, StoreError};
+use crate::error::MetaError;
 
 /// Who holds a slot after a create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

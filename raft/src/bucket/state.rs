@@ -6,13 +6,14 @@
 use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use millrace_api::bug::{Bug, planted};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::keys::{Family, key_after};
+use millrace_metadata::state::kv::Read;
+use millrace_metadata::state::table::ReadTable;
 
 use super::format::{self, Manifest, Section};
 use super::owner::Owner;
-use crate::error::{MetaError, StoreError};
-use crate::state::keys::{Family, key_after};
-use crate::state::kv::Read;
-use crate::state::table::ReadTable;
+use crate::error::MetaError;
 
 /// Also bounds the memory that writing a state takes.
 const UPLOADS_AT_ONCE: usize = 4;

@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::codec::{DecodeError, Proto, from_proto, known_variant, required, strictly};
+use millrace_metadata::command::Command;
+use millrace_metadata::version::{Release, Version};
+use millrace_metadata::{messages, oneof, tuples};
 use prost::Message;
 
-use super::{DecodeError, Proto, encode, from_proto, known_variant, required, strictly};
-use crate::command::Command;
-use crate::command::change::Change;
-use crate::command::outcome::{Decided, Undone};
+use super::encode;
+use crate::change::Change;
 use crate::error::MetaError;
 use crate::identity::{Identity, Introduction, Known, Member, PeerAddress};
+use crate::outcome::{Decided, Undone};
 use crate::pb::{self, change_request, introduction, read_index_response};
-use crate::version::{Release, Version};
 
 messages! {
     Known = introduction::Known { node, incarnation, reached };
@@ -24,7 +26,6 @@ messages! {
 tuples! {
     BTreeSet<NodeId> = change_request::ChangeVoters { voters };
     Duration = pb::ReadIndexRequest { budget_ms };
-    Result<u64, Undone> = pb::ReadIndexResponse { result };
 }
 
 oneof! {
@@ -43,10 +44,6 @@ oneof! {
         Ok(index) = Index,
         Err(undone) = Failure,
     }
-}
-
-required! {
-    Result<u64, Undone> = read_index_response::Result, "read index";
 }
 
 /// A refusal with a log index was decided by the log. One without never got there.
@@ -195,11 +192,13 @@ pub fn decode_read_index(bytes: &[u8]) -> Result<Duration, DecodeError> {
 }
 
 pub fn encode_index(index: &Result<u64, Undone>) -> Vec<u8> {
-    encode::<pb::ReadIndexResponse>(index)
+    let result = Some(index.to_proto());
+    pb::ReadIndexResponse { result }.encode_to_vec()
 }
 
 pub fn decode_index(bytes: &[u8]) -> Result<Result<u64, Undone>, DecodeError> {
-    from_proto(pb::ReadIndexResponse::decode(bytes)?)
+    let response = pb::ReadIndexResponse::decode(bytes)?;
+    from_proto(required(response.result, "read index")?)
 }
 
 pub fn encode_change(change: &Change, budget: Duration) -> Vec<u8> {

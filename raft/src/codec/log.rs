@@ -1,32 +1,21 @@
 //! The log: entries, votes, positions, membership. This is where the types of openraft end.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use millrace_metadata::codec::{DecodeError, Proto, from_proto, known_variant, required, strictly};
+use millrace_metadata::messages;
+use millrace_metadata::record::{LogPosition, MemberNode, Members};
+use millrace_metadata::version::Version;
 use openraft::vote::RaftLeaderIdExt;
 use openraft::{EntryPayload, Membership, StoredMembership};
 use prost::Message;
 
-use super::{DecodeError, Proto, encode, from_proto, known_variant, strictly};
+use super::encode;
 use crate::pb;
 use crate::pb::entry::Payload;
-use crate::record::{LogPosition, MemberNode, Members};
 use crate::types::{Entry, LeaderId, LogId, StoredMembers, Vote};
-use crate::version::Version;
 
 messages! {
     LogPosition = pb::LogId { term, node, index };
-    Members = pb::Membership { configs, nodes as members };
     Vote = pb::Vote { committed } flatten leader_id: LeaderId { term, node_id as node };
-}
-
-tuples! {
-    BTreeSet<u64> = pb::membership::VoterSet { voters };
-}
-
-required! {
-    LogId = pb::LogId, "log id";
-    Members = pb::Membership, "membership";
-    Vote = pb::Vote, "vote";
 }
 
 impl Proto<pb::LogId> for LogId {
@@ -39,25 +28,6 @@ impl Proto<pb::LogId> for LogId {
     }
 }
 
-impl Proto<Vec<pb::membership::Member>> for BTreeMap<u64, MemberNode> {
-    fn to_proto(&self) -> Vec<pb::membership::Member> {
-        let members = self.iter().map(|(node, member)| pb::membership::Member {
-            node: *node,
-            address: member.address.clone(),
-            directory: member.directory.to_proto(),
-        });
-        members.collect()
-    }
-
-    fn from_proto(members: Vec<pb::membership::Member>) -> Result<Self, DecodeError> {
-        let members = members.into_iter().map(|m| {
-            let (address, directory) = (m.address, from_proto(m.directory)?);
-            Ok((m.node, MemberNode { address, directory }))
-        });
-        members.collect()
-    }
-}
-
 impl Proto<pb::Entry> for Entry {
     fn to_proto(&self) -> pb::Entry {
         let payload = match &self.payload {
@@ -66,13 +36,13 @@ impl Proto<pb::Entry> for Entry {
             EntryPayload::Membership(membership) => Payload::Membership(members_of(membership).to_proto()),
         };
         pb::Entry {
-            log_id: self.log_id.to_proto(),
+            log_id: Some(self.log_id.to_proto()),
             payload: Some(payload),
         }
     }
 
     fn from_proto(m: pb::Entry) -> Result<Self, DecodeError> {
-        let log_id = from_proto(m.log_id)?;
+        let log_id = from_proto(required(m.log_id, "log id")?)?;
         let payload = match known_variant(m.payload, "entry payload")? {
             Payload::Blank(_) => EntryPayload::Blank,
             Payload::Command(command) => EntryPayload::Normal(from_proto(command)?),
@@ -118,9 +88,10 @@ pub fn stored_membership(at: Option<LogPosition>, members: &Members) -> Result<S
 
 /// The version to which an entry raises the cluster. An entry behind it may have what only that version knows.
 pub fn raises_to(entry: &pb::Entry) -> Option<Version> {
-    use pb::command::Kind;
+    use millrace_metadata::pb::Command;
+    use millrace_metadata::pb::command::Kind;
     match &entry.payload {
-        Some(pb::entry::Payload::Command(pb::Command {
+        Some(pb::entry::Payload::Command(Command {
             kind: Some(Kind::SetVersion(c)),
         })) => Some(Version(c.version)),
         _ => None,

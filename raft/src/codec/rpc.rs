@@ -2,25 +2,27 @@
 
 use std::time::Duration;
 
+use millrace_metadata::codec::{DecodeError, Proto, from_proto, required, strictly};
+use millrace_metadata::version::Version;
+use millrace_metadata::{messages, oneof, tuples};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
 
+use super::encode;
 use super::log::raises_to;
-use super::{DecodeError, Proto, encode, from_proto, required, strictly};
 use crate::pb::{self, append_response};
 use crate::types::{LogId, TypeConfig, Vote};
-use crate::version::Version;
 
 messages! {
     AppendEntriesRequest<TypeConfig> = pb::AppendRequest {
-        vote, prev_log_id as previous, entries, leader_commit as committed,
-    };
-    SnapshotResponse<TypeConfig> = pb::SnapshotResponse { vote };
-    VoteRequest<TypeConfig> = pb::VoteRequest { vote, last_log_id, leadership_transfer };
-    VoteResponse<TypeConfig> = pb::VoteResponse { vote, vote_granted as granted, last_log_id };
+        prev_log_id as previous, entries, leader_commit as committed,
+    } require vote;
+    SnapshotResponse<TypeConfig> = pb::SnapshotResponse {} require vote;
+    VoteRequest<TypeConfig> = pb::VoteRequest { last_log_id, leadership_transfer } require vote;
+    VoteResponse<TypeConfig> = pb::VoteResponse { vote_granted as granted, last_log_id } require vote;
 }
 
 oneof! {
@@ -34,11 +36,10 @@ oneof! {
 
 tuples! {
     Option<LogId> = append_response::Partial { matching };
-    (Vote, Vec<u8>) = pb::SnapshotOpening { vote, manifest };
 }
 
-required! {
-    AppendEntriesResponse<TypeConfig> = append_response::Result, "append result";
+fn required_vote(vote: Option<pb::Vote>) -> Result<Vote, DecodeError> {
+    from_proto(required(vote, "vote")?)
 }
 
 pub fn encode_append(rpc: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
@@ -61,7 +62,7 @@ pub fn encode_appended(
     others_ago: Option<Duration>,
 ) -> Vec<u8> {
     pb::AppendResponse {
-        result: response.to_proto(),
+        result: Some(response.to_proto()),
         others_ago_ms: others_ago.to_proto(),
     }
     .encode_to_vec()
@@ -72,7 +73,8 @@ pub fn decode_appended(
     bytes: &[u8],
 ) -> Result<(AppendEntriesResponse<TypeConfig>, Option<Duration>), DecodeError> {
     let response = pb::AppendResponse::decode(bytes)?;
-    Ok((from_proto(response.result)?, from_proto(response.others_ago_ms)?))
+    let result = required(response.result, "append result")?;
+    Ok((from_proto(result)?, from_proto(response.others_ago_ms)?))
 }
 
 pub fn encode_vote_request(rpc: &VoteRequest<TypeConfig>) -> Vec<u8> {
@@ -93,7 +95,7 @@ pub fn decode_vote_response(bytes: &[u8]) -> Result<VoteResponse<TypeConfig>, De
 
 pub fn encode_transfer(rpc: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
     pb::TransferRequest {
-        from_leader: rpc.from_leader().to_proto(),
+        from_leader: Some(rpc.from_leader().to_proto()),
         to: *rpc.to_node_id(),
         last_log_id: rpc.last_log_id().copied().to_proto(),
     }
@@ -103,7 +105,7 @@ pub fn encode_transfer(rpc: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
 pub fn decode_transfer(bytes: &[u8]) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
     let rpc = pb::TransferRequest::decode(bytes)?;
     Ok(TransferLeaderRequest::new(
-        from_proto(rpc.from_leader)?,
+        required_vote(rpc.from_leader)?,
         rpc.to,
         from_proto(rpc.last_log_id)?,
     ))
@@ -114,8 +116,8 @@ pub fn encode_transferred(response: &TransferLeaderResponse<TypeConfig>) -> Vec<
     let result = match response {
         Ok(()) => Result::Done(Done {}),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => Result::VoteChanged(VoteChanged {
-            expected: expected.to_proto(),
-            actual: actual.to_proto(),
+            expected: Some(expected.to_proto()),
+            actual: Some(actual.to_proto()),
         }),
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
             Result::LogNotFlushed(LogNotFlushed {
@@ -133,8 +135,8 @@ pub fn decode_transferred(bytes: &[u8]) -> Result<TransferLeaderResponse<TypeCon
         match required(pb::TransferResponse::decode(bytes)?.result, "transfer result")? {
             Result::Done(_) => Ok(()),
             Result::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
-                expected: from_proto(changed.expected)?,
-                actual: from_proto(changed.actual)?,
+                expected: required_vote(changed.expected)?,
+                actual: required_vote(changed.actual)?,
             }),
             Result::LogNotFlushed(log) => Err(TransferLeaderError::LogNotFlushed {
                 expected: from_proto(log.expected)?,
@@ -145,12 +147,14 @@ pub fn decode_transferred(bytes: &[u8]) -> Result<TransferLeaderResponse<TypeCon
 }
 
 pub fn encode_opening(vote: &Vote, manifest: Vec<u8>) -> Vec<u8> {
-    encode::<pb::SnapshotOpening>(&(*vote, manifest))
+    let vote = Some(vote.to_proto());
+    pb::SnapshotOpening { vote, manifest }.encode_to_vec()
 }
 
 /// The sender's vote, and the encoded manifest.
 pub fn decode_opening(bytes: &[u8]) -> Result<(Vote, Vec<u8>), DecodeError> {
-    from_proto(pb::SnapshotOpening::decode(bytes)?)
+    let opening = pb::SnapshotOpening::decode(bytes)?;
+    Ok((required_vote(opening.vote)?, opening.manifest))
 }
 
 pub fn encode_installed(response: &SnapshotResponse<TypeConfig>) -> Vec<u8> {

@@ -143,10 +143,11 @@ fn objection(own: &Own<'_>, other: &Introduction) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::Incarnation;
+    use millrace_metadata::id::{ClusterId, DirectoryId};
+    use millrace_metadata::version::Release;
 
     use super::*;
-    use crate::identity::{ClusterId, DirectoryId, Known};
-    use crate::version::Release;
+    use crate::identity::Known;
 
     #[test]
     fn a_directory_that_knows_less_of_itself_than_another_member_is_an_old_copy() {

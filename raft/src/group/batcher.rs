@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use futures::StreamExt;
+use millrace_metadata::command::{COMMAND_BYTES_MAX, Command};
 use openraft::errors::ClientWriteError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::router::{Leader, Router};
 use crate::codec::forward;
-use crate::command::outcome::{Decided, Undone};
-use crate::command::{COMMAND_BYTES_MAX, Command};
 use crate::network::{Call, Peer, TransportError};
+use crate::outcome::{Decided, Undone};
 use crate::store::machine::Raft;
 use crate::types::TypeConfig;
 

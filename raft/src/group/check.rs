@@ -1,15 +1,15 @@
 //! Compares the replicas without holding up the entries that follow.
 
+use millrace_metadata::command::{CheckState, StateChecksum, SumState};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Meta, not_seen};
-use crate::command::{CheckState, StateChecksum, SumState};
 use crate::error::MetaError;
 use crate::store::sums::Sum;
 
 impl Meta {
     /// Like [`Meta::compare_state`], but every replica sums a snapshot while it goes on applying entries. Needs
-    /// [`BackgroundChecksums`](crate::version::Feature::BackgroundChecksums).
+    /// [`BackgroundChecksums`](millrace_metadata::version::Feature::BackgroundChecksums).
     /// Other replicas may still be summing when this returns: see [`Meta::state_sums`].
     ///
     /// # Errors

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::error::StoreError;
 use openraft::StorageHelper;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -16,7 +17,7 @@ use super::age;
 use super::options::{self, MetaOptions};
 use super::purge::{Laggards, Purger};
 use super::runtime::GroupRuntime;
-use crate::error::{MetaError, StoreError};
+use crate::error::MetaError;
 use crate::identity::Identity;
 use crate::knowledge::Knowledge;
 use crate::network::{Book, Followed, Network, Transfers};

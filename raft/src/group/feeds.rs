@@ -2,9 +2,9 @@
 
 use millrace_api::id::StreamId;
 use millrace_api::segment::SegmentObjectId;
+use millrace_metadata::state::table::{SegmentObjects, Streams, Table};
 
 use super::Meta;
-use crate::state::table::{SegmentObjects, Streams, Table};
 use crate::store::changed::ChangeFeed;
 
 impl Meta {

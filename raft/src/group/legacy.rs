@@ -1,9 +1,10 @@
 //! Proposals of the commands that cluster version 3 has replaced.
 
+use millrace_metadata::command::{CheckState, Command, CompareState, StateChecksum};
+use millrace_metadata::version::Feature;
+
 use super::Meta;
-use crate::command::{CheckState, Command, CompareState, StateChecksum};
 use crate::error::MetaError;
-use crate::version::Feature;
 
 impl Meta {
     /// Has every replica compare its state with the leader's at one index, and answers the leader's checksum. A replica

@@ -12,9 +12,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::router::{Leader, Router};
 use crate::codec::forward;
-use crate::command::outcome::Undone;
 use crate::error::MetaError;
 use crate::network::Call;
+use crate::outcome::Undone;
 
 /// Most reads of one round.
 const ROUND_MAX: usize = 65_536;

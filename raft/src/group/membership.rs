@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
+use millrace_metadata::id::DirectoryId;
+use millrace_metadata::record::{MemberNode, is_transient};
+use millrace_metadata::refused::Refused;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _, Membership};
@@ -16,14 +19,12 @@ use tokio::time::Instant;
 
 use super::Meta;
 use super::router::{Leader, Router};
+use crate::change::Change;
 use crate::codec::forward;
-use crate::command::change::Change;
-use crate::command::outcome::Undone;
 use crate::error::MetaError;
-use crate::identity::{DirectoryId, Fenced, Introduction, Member};
+use crate::identity::{Fenced, Introduction, Member};
 use crate::network::{Call, Peer, TransportError};
-use crate::record::{MemberNode, is_transient};
-use crate::refused::Refused;
+use crate::outcome::Undone;
 use crate::types::TypeConfig;
 
 /// A learner that lacks more entries than this does not become a voter: a majority might have to wait for it.

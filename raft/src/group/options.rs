@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::version::Release;
 use openraft::{Config, SnapshotPolicy};
 
 use super::runtime::GroupRuntime;
 use super::slot::MemberSlot;
 use crate::error::MetaError;
-use crate::identity::{ClusterId, DirectoryId, PeerAddress};
+use crate::identity::PeerAddress;
 use crate::knowledge::Knowledge;
 use crate::network::{NoNetwork, Transport};
 use crate::store::blocking::Blocking;
-use crate::version::Release;
 
 /// The default of [`MetaOptions::queue`].
 pub(super) const QUEUE: usize = 4096;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::thread::JoinHandle;
 
+use millrace_metadata::error::StoreError;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::error::{MetaError, StoreError};
+use crate::error::MetaError;
 use crate::store::blocking::Blocking;
 
 /// Two, so that one can keep the heartbeat while the other is busy with the disk.

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::refused::Refused;
 use openraft::EntryPayload;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::batcher::{Proposed, parts};
 use crate::bucket::owner::Owner;
 use crate::codec::log::log_id_at;
-use crate::command::outcome::{Decided, Undone};
 use crate::error::MetaError;
-use crate::record::LogPosition;
-use crate::refused::Refused;
+use crate::outcome::{Decided, Undone};
 use crate::store::machine::Machine;
 use crate::types::{Entry, EntryOutcome};
 

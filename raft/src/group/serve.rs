@@ -4,18 +4,19 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use millrace_api::id::{Incarnation, NodeId};
+use millrace_metadata::codec::DecodeError;
+use millrace_metadata::command::Command;
+use millrace_metadata::refused::Refused;
 use tokio::time::Instant;
 
 use super::Meta;
-use crate::codec::{DecodeError, forward};
-use crate::command::Command;
-use crate::command::change::Change;
-use crate::command::outcome::Decided;
-use crate::command::outcome::Undone;
+use crate::change::Change;
+use crate::codec::forward;
 use crate::error::MetaError;
 use crate::identity::{Caller, Fenced, Introduction, Known};
 use crate::network::{self, Call, IncomingSnapshot};
-use crate::refused::Refused;
+use crate::outcome::Decided;
+use crate::outcome::Undone;
 
 impl Meta {
     /// Answers a request of another member, as the transport delivered it. Runs on any runtime; cancel safe.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use millrace_api::id::NodeId;
+use millrace_metadata::version::Release;
 use millrace_wal::ZoneStore;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -31,7 +32,6 @@ use crate::identity::Identity;
 use crate::knowledge::Knowledge;
 use crate::store::blocking::Blocking;
 use crate::store::machine::Machine;
-use crate::version::Release;
 
 /// Time to finish the create under way and to write "stopped". Without that object the next start takes one lease longer.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);

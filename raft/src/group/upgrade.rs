@@ -2,18 +2,18 @@
 
 use futures::future::join_all;
 use millrace_api::bug::{Bug, planted};
+use millrace_metadata::command::{Command, SetVersion};
+use millrace_metadata::record::is_transient;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::{Release, TooNew, Version};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::Meta;
-use crate::command::outcome::Undone;
-use crate::command::{Command, SetVersion};
 use crate::error::MetaError;
 use crate::identity::{Introduction, Member};
 use crate::network::Peer;
-use crate::record::is_transient;
-use crate::refused::Refused;
-use crate::version::{Release, TooNew, Version};
+use crate::outcome::Undone;
 
 /// How far an upgrade is.
 #[derive(Debug, Clone)]

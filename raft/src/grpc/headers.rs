@@ -2,8 +2,9 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use millrace_api::id::NodeId;
+use millrace_metadata::id::{ClusterId, DirectoryId};
 
-use crate::identity::{Caller, ClusterId, DirectoryId, Identity};
+use crate::identity::{Caller, Identity};
 use crate::network::Peer;
 
 const CLUSTER: HeaderName = HeaderName::from_static("millrace-cluster");

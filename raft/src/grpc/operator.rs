@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use millrace_metadata::id::ClusterId;
+
 use super::channel::{Channel, Shared};
 use super::connect::Connect;
 use super::signer::Signer;
 use super::tls::Tls;
 use crate::group::GroupRuntime;
-use crate::identity::ClusterId;
 
 /// Gives channels to nodes by their cluster addresses. They reach only the services whose names begin with
 /// `millrace.admin.v1.`. Clones share their settings.

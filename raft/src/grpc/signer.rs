@@ -1,9 +1,10 @@
 //! The sender of a request, and its destination.
 
+use millrace_metadata::id::ClusterId;
+
 use super::channel::Lost;
 use super::headers;
 use crate::group::MemberSlot;
-use crate::identity::ClusterId;
 use crate::network::Peer;
 
 /// The first request of every connection. Nothing is served there: any answer shows that the peer serves calls.

@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
+use millrace_metadata::codec::DecodeError;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::TooNew;
 use openraft::raft::AppendEntriesResponse;
 
 use super::{Call, Followed};
-use crate::codec::{DecodeError, rpc};
-use crate::error::{MetaError, StoreError};
-use crate::refused::Refused;
+use crate::codec::rpc;
+use crate::error::MetaError;
 use crate::store::blocking::Blocking;
 use crate::store::machine::Raft;
 use crate::store::machine::{Machine, offer};
 use crate::store::snapshot::Receiver;
 use crate::types::Vote;
-use crate::version::TooNew;
 
 /// Answers a request of the consensus itself. Bytes that are no request are refused, and change nothing.
 pub async fn serve_raft(

@@ -18,11 +18,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use millrace_api::id::NodeId;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::id::DirectoryId;
+use millrace_metadata::record::MemberNode;
 use parking_lot::RwLock;
-
-use crate::error::StoreError;
-use crate::identity::DirectoryId;
-use crate::record::MemberNode;
 
 pub(crate) use self::followed::Followed;
 pub use self::inbound::IncomingSnapshot;

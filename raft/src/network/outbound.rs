@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use millrace_api::id::NodeId;
+use millrace_metadata::codec::DecodeError;
+use millrace_metadata::record::MemberNode;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -16,9 +18,8 @@ use openraft::{AnyError, OptionalSend};
 use tokio::time::Instant;
 
 use super::{Call, Followed, Peer, Pieces, Transfers, Transport, TransportError};
-use crate::codec::{DecodeError, rpc};
+use crate::codec::rpc;
 use crate::network::Book;
-use crate::record::MemberNode;
 use crate::store::blocking::Blocking;
 use crate::store::snapshot::Snapshot;
 use crate::types::{TypeConfig, Vote};

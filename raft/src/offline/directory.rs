@@ -7,20 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::apply::advance;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::record::{LogPosition, MemberNode, Members};
+use millrace_metadata::state::table::ReadTable;
+use millrace_metadata::state::txn::Txn;
+use millrace_metadata::version::VERSION_MAX;
 
 use super::draft::{Draft, copy_rows};
-use crate::apply::advance;
 use crate::codec::log::log_id_at;
-use crate::error::{MetaError, StoreError};
-use crate::identity::{ClusterId, DirectoryId};
-use crate::record::{LogPosition, MemberNode, Members};
-use crate::state::table::ReadTable;
-use crate::state::txn::Txn;
+use crate::error::MetaError;
 use crate::store::blocking::Blocking;
 use crate::store::dir::{MetaDir, Owner, beside, names_in, remove_if_there, sync_parent};
 use crate::store::log::LogStore;
 use crate::store::machine::Machine;
-use crate::version::VERSION_MAX;
 
 /// The only member of a new group. The fields are those of [`crate::group::MetaOptions`].
 #[derive(Debug, Clone)]

@@ -3,15 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use millrace_metadata::apply::update_index;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::{Pair, Read};
+use millrace_metadata::state::txn::{Changes, Txn};
 use millrace_wal::ZoneStore;
 
-use crate::apply::update_index;
 use crate::bucket::{self, Cursor};
-use crate::error::{MetaError, StoreError};
-use crate::query::StateReader;
-use crate::state::keys::Family;
-use crate::state::kv::{Pair, Read};
-use crate::state::txn::{Changes, Txn};
+use crate::error::MetaError;
+use crate::reader::StateReader;
 use crate::store::cache;
 use crate::store::state::StateDb;
 

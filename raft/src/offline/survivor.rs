@@ -10,19 +10,21 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use millrace_api::id::{BasinId, NodeId, StreamletId};
+use millrace_metadata::command::Command;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChannelRecord, View};
+use millrace_metadata::record::{Applied, LogPosition, Members};
+use millrace_metadata::state::table::AppliedTable;
+use millrace_metadata::version::VERSION_MAX;
 use openraft::EntryPayload;
 
 use super::directory::Founder;
 use super::draft::{Draft, copy_rows};
 use crate::codec::log::position_of;
-use crate::command::Command;
-use crate::error::{MetaError, StoreError};
+use crate::error::MetaError;
 use crate::group::age;
 use crate::identity::{Identity, Introduction};
 use crate::network::Transport;
-use crate::query::{ChannelRecord, View};
-use crate::record::{Applied, LogPosition, Members};
-use crate::state::table::AppliedTable;
 use crate::store::blocking::Blocking;
 use crate::store::cache;
 use crate::store::dir::{
@@ -31,7 +33,6 @@ use crate::store::dir::{
 use crate::store::log::LogStore;
 use crate::store::machine::Machine;
 use crate::types::Entry;
-use crate::version::VERSION_MAX;
 
 const NOTE: &str = "recovered";
 

@@ -3,6 +3,10 @@ use std::sync::Arc;
 
 use millrace_api::config::BasinConfig;
 use millrace_api::id::{NodeId, StreamId};
+use millrace_metadata::id::DirectoryId;
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::Read;
 use millrace_wal::MemoryStore;
 use openraft::EntryPayload;
 
@@ -11,13 +15,9 @@ use super::*;
 use crate::bucket::{Clock, StoreLog, Thresholds};
 use crate::codec::log::log_id_at;
 use crate::group::{Blocking, Log, Meta, MetaOptions, StandaloneOptions};
-use crate::identity::DirectoryId;
-use crate::record::LogPosition;
-use crate::state::keys::Family;
-use crate::state::kv::Read;
 use crate::store::dir::{MetaDir, replacement};
 use crate::store::log::LogStore;
-use crate::tests::harness::{create_basin, create_stream};
+use crate::testing::harness::{create_basin, create_stream};
 use crate::types::Entry;
 
 const NODE: NodeId = NodeId(3);

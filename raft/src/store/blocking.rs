@@ -1,6 +1,6 @@
 //! Where blocking disk work runs.
 
-use crate::error::StoreError;
+use millrace_metadata::error::StoreError;
 
 /// How synced writes and other slow disk work are run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::table::Table;
+use millrace_metadata::state::txn::Changes;
 use parking_lot::Mutex;
-
-use crate::state::keys::Family;
-use crate::state::table::Table;
-use crate::state::txn::Changes;
 
 /// Keys that are kept for one follower.
 const KEYS_MAX: usize = 100_000;
@@ -142,9 +141,9 @@ mod tests {
     use std::ops::Range;
 
     use millrace_api::id::StreamId;
+    use millrace_metadata::state::table::TrimmedStreams;
 
     use super::*;
-    use crate::state::table::TrimmedStreams;
 
     fn batch(family: Family, ids: Range<u128>) -> Changes {
         let row = |id| ((family, StreamId(id).to_bytes().to_vec()), None);

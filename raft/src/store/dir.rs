@@ -16,10 +16,12 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use crate::error::{MetaError, StoreError};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::version::Version;
+
+use crate::error::MetaError;
 use crate::identity::{Fenced, Identity};
 use crate::store::identity_file::IdentityFile;
-use crate::version::Version;
 
 pub use crate::store::identity_file::Owner;
 

@@ -8,9 +8,9 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use millrace_api::bug::{Bug, planted};
+use millrace_metadata::error::StoreError;
 use openraft::storage::IOFlushed;
 
-use crate::error::StoreError;
 use crate::store::blocking::Blocking;
 use crate::store::log_db::LogDb;
 use crate::types::TypeConfig;

@@ -3,13 +3,12 @@
 //! RocksDB steps over every deleted key until a compaction drops it, and an idle database does not compact. Without this,
 //! each poll of an empty queue would cost as much as all the entries that it ever had.
 
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::Read;
+use millrace_metadata::state::table::{DueStreams, ExpiringTokens, TrimmedSegments, UnnotedStreams};
+use millrace_metadata::state::txn::Changes;
 use parking_lot::Mutex;
-
-use crate::error::StoreError;
-use crate::state::keys::Family;
-use crate::state::kv::Read;
-use crate::state::table::{DueStreams, ExpiringTokens, TrimmedSegments, UnnotedStreams};
-use crate::state::txn::Changes;
 
 /// The family of each queue, and the prefix of its keys.
 const QUEUES: [(Family, &[u8]); 8] = [
@@ -120,11 +119,11 @@ impl Heads {
 
 #[cfg(test)]
 mod tests {
+    use millrace_metadata::state::kv::Pair;
+    use millrace_metadata::state::memory::MemoryState;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::kv::Pair;
-    use crate::state::memory::MemoryState;
 
     const FAMILY: Family = Family::TrimmedStreams;
 

@@ -12,12 +12,14 @@
 use std::path::{Path, PathBuf};
 
 use millrace_api::id::NodeId;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::version::{VERSION_MAX, Version};
 use parking_lot::Mutex;
 
 use super::dir::write_durably;
-use crate::error::{MetaError, StoreError};
-use crate::identity::{ClusterId, DirectoryId, Identity};
-use crate::version::{VERSION_MAX, Version};
+use crate::error::MetaError;
+use crate::identity::Identity;
 
 const NAME: &str = "identity";
 

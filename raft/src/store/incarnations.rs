@@ -6,10 +6,10 @@
 use std::path::{Path, PathBuf};
 
 use millrace_api::id::Incarnation;
+use millrace_metadata::error::StoreError;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::dir::write_durably;
-use crate::error::StoreError;
 
 /// Newest incarnations that are kept. The knowledge of other members may be behind by as many.
 const INCARNATIONS_MAX: usize = 256;

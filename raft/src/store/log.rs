@@ -13,12 +13,12 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
+use millrace_metadata::error::StoreError;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use rocksdb::{ColumnFamily, DB, Direction, IteratorMode, WriteBatch};
 
 use crate::codec::log::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
-use crate::error::StoreError;
 use crate::store::blocking::Blocking;
 use crate::store::flusher::Flusher;
 use crate::store::log_db::LogDb;

@@ -19,10 +19,10 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use millrace_metadata::error::StoreError;
 use parking_lot::Mutex;
 use rocksdb::{DB, DBRecoveryMode, WriteBatch};
 
-use crate::error::StoreError;
 use crate::store::dir::{sync_dir, write_durably};
 use crate::store::{rocks, tail};
 

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::record::{ChannelRecord, StreamRecord};
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::table::{Streams, Table};
+use millrace_metadata::state::txn::Changes;
 use parking_lot::RwLock;
 
-use crate::error::StoreError;
-use crate::record::{ChannelRecord, StreamRecord};
-use crate::state::keys::Family;
-use crate::state::table::{Streams, Table};
-use crate::state::txn::Changes;
 use crate::store::footprint::within_memory;
 
 /// Streams that are kept. Beyond that, each new one replaces another.
@@ -150,7 +150,7 @@ impl Kept {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::harness::{Model, basin_name, stream_name};
+    use crate::testing::harness::{Model, basin_name, stream_name};
 
     fn change_of(stream: u128) -> Outdated {
         let key = (Family::Streams, Streams::key(&StreamId(stream)));

@@ -11,19 +11,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{Stream, StreamExt};
 use millrace_api::bug::{Bug, planted};
+use millrace_metadata::apply::{advance, apply};
+use millrace_metadata::command::{Command, Response, StateChecksum};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::memo::Memo;
+use millrace_metadata::state::txn::{Changes, Txn};
+use millrace_metadata::version::{TooNew, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::apply::{advance, apply};
 use crate::codec::log::{log_id_at, members_of, position_of, stored_membership};
-use crate::command::{Command, Response, StateChecksum};
-use crate::error::StoreError;
 use crate::knowledge::Knowledge;
-use crate::state::memo::Memo;
-use crate::state::txn::{Changes, Txn};
 use crate::store::blocking::Blocking;
 use crate::store::changed::Feeds;
 use crate::store::costs::ApplyCosts;
@@ -33,7 +34,6 @@ use crate::store::snapshot::{Receiver, Snapshot, View, is_described_by};
 use crate::store::state::StateDb;
 use crate::store::sums::Sums;
 use crate::types::{Entry, EntryOutcome, LogId, SnapshotMeta, StoredMembers, TypeConfig};
-use crate::version::{TooNew, Version};
 
 /// Checksums of this node's state that wait to be compared with the leader's.
 const CHECKSUMS_KEPT: usize = 16;
@@ -45,7 +45,7 @@ type Responder = ApplyResponder<TypeConfig>;
 pub type OfferedSnapshot = openraft::storage::Snapshot<
     openraft::alias::CommittedLeaderIdOf<TypeConfig>,
     u64,
-    crate::record::MemberNode,
+    millrace_metadata::record::MemberNode,
     Arc<Snapshot>,
 >;
 

@@ -6,10 +6,9 @@
 use std::sync::{Arc, Weak};
 
 use millrace_api::id::{ChannelId, StreamId};
+use millrace_metadata::command::Command;
+use millrace_metadata::error::StoreError;
 use parking_lot::Mutex;
-
-use crate::command::Command;
-use crate::error::StoreError;
 
 /// `None` if streams may be missing from the list.
 type List = Mutex<Option<Vec<StreamId>>>;
@@ -82,8 +81,9 @@ impl OpenedStreams {
 
 #[cfg(test)]
 mod tests {
+    use millrace_metadata::command::ActivateStream;
+
     use super::*;
-    use crate::command::ActivateStream;
 
     #[test]
     fn an_owner_gets_its_new_streams_or_all_if_some_were_missed() {

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::keys::Family;
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
     CompactOptions, DB, DBCompressionType, DBRecoveryMode, Env, LogLevel, Options, ReadOptions,
 };
 
-use crate::error::StoreError;
-use crate::state::keys::Family;
 use crate::store::footprint::{Footprint, release_preallocated, within_memory};
 
 /// Memory for blocks of table files, per database.

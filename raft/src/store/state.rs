@@ -4,18 +4,18 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millrace_metadata::error::StoreError;
+use millrace_metadata::record::Applied;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::{Pair, Read};
+use millrace_metadata::state::table::{AppliedTable, ReadTable};
+use millrace_metadata::state::txn::Changes;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     ColumnFamily, DB, DBIteratorWithThreadMode, DBRecoveryMode, Direction, IteratorMode, ReadOptions,
     WriteBatch,
 };
 
-use crate::error::StoreError;
-use crate::record::Applied;
-use crate::state::keys::Family;
-use crate::state::kv::{Pair, Read};
-use crate::state::table::{AppliedTable, ReadTable};
-use crate::state::txn::Changes;
 use crate::store::heads::{Added, Heads};
 use crate::store::lookups::{Lookups, Outdated};
 use crate::store::{rocks, tail};

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
+use millrace_metadata::command::StateChecksum;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::state::checksum::checksum;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::{Pair, Read};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::command::StateChecksum;
-use crate::error::StoreError;
-use crate::state::checksum::checksum;
-use crate::state::keys::Family;
-use crate::state::kv::{Pair, Read};
 use crate::store::blocking::Blocking;
 use crate::store::state::StateDb;
 

@@ -12,7 +12,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::error::StoreError;
+use millrace_metadata::error::StoreError;
 
 const BLOCK_LEN: usize = 32 << 10;
 const HEAD_LEN: usize = 7;

@@ -1,20 +1,21 @@
+use millrace_metadata::codec::DecodeError;
+use millrace_metadata::record::{LogPosition, MemberNode};
+use millrace_metadata::state::table::{CellTable, Table};
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use prost::Message;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
-use super::{every_field, random};
-use crate::codec::DecodeError;
+use super::every_field;
 use crate::codec::forward::decode_propose;
 use crate::codec::log::*;
-use crate::record::{LogPosition, MemberNode};
-use crate::state::table::{CellTable, Table};
+use crate::testing::random;
 use crate::types::Entry;
 
 /// A field 900, which no message has.
 const UNKNOWN: [u8; 3] = [0xa2, 0x38, 0x00];
 
-fn entry(payload: EntryPayload<crate::command::Command, u64, MemberNode>) -> Entry {
+fn entry(payload: EntryPayload<millrace_metadata::command::Command, u64, MemberNode>) -> Entry {
     Entry {
         log_id: log_id_at(LogPosition {
             term: 3,
@@ -116,7 +117,9 @@ fn a_command_of_a_later_release_is_refused_by_name() {
 /// The bytes of this release, kept: a later one reads them.
 #[test]
 fn stored_bytes_stay_readable() {
-    let entry = entry(EntryPayload::Normal(super::harness::seal(1, 3, 2, 4).into()));
+    let entry = entry(EntryPayload::Normal(
+        crate::testing::harness::seal(1, 3, 2, 4).into(),
+    ));
     let kept = [
         10, 6, 8, 3, 16, 2, 24, 9, 26, 12, 66, 10, 8, 4, 16, 1, 24, 3, 32, 2, 40, 4,
     ];

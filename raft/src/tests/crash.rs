@@ -3,18 +3,18 @@
 use std::path::Path;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::version::VERSION_MAX;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 
 use crate::codec::log::log_id_at;
 use crate::error::MetaError;
-use crate::identity::{ClusterId, DirectoryId};
-use crate::record::LogPosition;
 use crate::store::blocking::Blocking;
 use crate::store::dir::{MetaDir, Owner};
 use crate::store::log::LogStore;
 use crate::types::{Entry, LeaderId, LogId, Vote};
-use crate::version::VERSION_MAX;
 
 fn at(index: u64) -> LogId {
     log_id_at(LogPosition {
@@ -99,9 +99,9 @@ async fn a_bounded_read_returns_at_least_one_entry() {
     let large = |index| Entry {
         log_id: at(index),
         payload: EntryPayload::Normal(
-            crate::command::RegisterNode {
+            millrace_metadata::command::RegisterNode {
                 address: "x".repeat(600_000),
-                ..super::harness::register(1, 1)
+                ..crate::testing::harness::register(1, 1)
             }
             .into(),
         ),

@@ -1,23 +1,25 @@
 //! Every field of every stored or sent message survives its codec.
 
 use std::fmt::Debug;
+use std::path::Path;
 
 use millrace_api::id::*;
 use millrace_api::name::AccessTokenId;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_metadata::pb::refusal::Reason;
+use millrace_metadata::record::Issuer;
+use millrace_metadata::record::index::{Due, TrimmedSegment};
+use millrace_metadata::record::usage::Holder;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::table::*;
+use millrace_metadata::version::Version;
 use millrace_testkit::codecs::{Codecs, Rules, Sample, Value};
+use millrace_testkit::known::Known;
 
-use super::harness::{basin_name, stream_name};
 use crate::codec::forward::*;
 use crate::codec::log::*;
 use crate::codec::rpc::*;
-use crate::pb::refusal::Reason;
-use crate::record::Issuer;
-use crate::record::index::{Due, TrimmedSegment};
-use crate::record::usage::Holder;
-use crate::state::keys::Family;
-use crate::state::table::*;
-use crate::version::Version;
+use crate::testing::harness::{basin_name, stream_name};
 
 /// Knows every version that a sample can name.
 pub const ANY_VERSION: Version = Version(u32::MAX);
@@ -76,8 +78,13 @@ const RULES: Rules = Rules {
     ],
 };
 
+/// The messages of this crate and of `millrace-metadata`.
+pub fn known() -> Known {
+    Known::read(&["proto", "metadata/proto"].map(|dir| Path::new(env!("CARGO_MANIFEST_DIR")).join(dir)))
+}
+
 pub fn codecs() -> Codecs {
-    Codecs::new(env!("CARGO_MANIFEST_DIR"), RULES)
+    Codecs::with_messages(known(), RULES)
 }
 
 fn valid_forms(sample: Sample) -> Vec<Sample> {

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::*;
+use millrace_metadata::record::{ChannelRow, Owner, Slot};
+use millrace_metadata::state::memory::MemoryState;
+use millrace_metadata::state::table::Channels;
+use millrace_metadata::state::txn::Txn;
 
-use super::harness::*;
 use crate::error::MetaError;
 use crate::group::{Blocking, Meta, MetaOptions};
-use crate::record::{ChannelRow, Owner, Slot};
-use crate::state::memory::MemoryState;
-use crate::state::table::Channels;
-use crate::state::txn::Txn;
 use crate::store::dir::MetaDir;
 use crate::store::state::StateDb;
+use crate::testing::harness::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_state_stops_the_member() {
@@ -21,7 +21,7 @@ async fn a_corrupt_state_stops_the_member() {
         let temp = tempfile::tempdir().unwrap();
         // An owned channel whose epoch is nowhere.
         let row = ChannelRow {
-            phase: crate::record::ChannelPhase::Open,
+            phase: millrace_metadata::record::ChannelPhase::Open,
             class: StorageClass::Standard,
             owner: Some(Owner {
                 node: NodeId(1),

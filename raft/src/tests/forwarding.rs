@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use millrace_api::id::*;
+use millrace_metadata::command::{DeleteStream, PurgeStream};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Version;
 use proptest::prelude::*;
 
-use super::harness::{Model, create_basin, create_stream, delete_stream, stream_name};
-use super::random::{command, commands, steer};
 use crate::codec::forward::*;
-use crate::command::outcome::Decided;
-use crate::command::outcome::Undone;
-use crate::command::{DeleteStream, PurgeStream};
-use crate::error::{MetaError, StoreError};
+use crate::error::MetaError;
 use crate::group::{Meta, MetaOptions};
 use crate::network::Call;
-use crate::refused::Refused;
-use crate::version::Version;
+use crate::outcome::Decided;
+use crate::outcome::Undone;
+use crate::testing::harness::{Model, create_basin, create_stream, delete_stream, stream_name};
+use crate::testing::random::{command, commands, steer};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]

@@ -1,10 +1,13 @@
 //! Writes the log of a release that is to be kept, see [`super::kept`]. `dev/scripts/keep.sh` asks for it.
 
 use std::ops::Range;
-use std::path::Path;
 
 use millrace_api::config::{BasinReconfiguration, Cipher, Patch, StorageClass};
 use millrace_api::id::*;
+use millrace_metadata::command::*;
+use millrace_metadata::id::DirectoryId;
+use millrace_metadata::record::{LogPosition, MemberNode, Members, StreamRecord};
+use millrace_metadata::version::{Feature, VERSION_MAX, Version};
 use millrace_testkit::known::{Known, Seen};
 use millrace_testkit::releases;
 use openraft::EntryPayload;
@@ -12,17 +15,13 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-use super::durable::{begin_fork, create, finish};
-use super::harness::*;
 use super::kept::Kept;
-use super::random;
-use super::random_segments::one_of;
 use crate::codec::log::{log_id_at, membership_of};
-use crate::command::*;
-use crate::identity::DirectoryId;
-use crate::record::{LogPosition, MemberNode, Members, StreamRecord};
+use crate::testing::durable::{begin_fork, create, finish};
+use crate::testing::harness::*;
+use crate::testing::random;
+use crate::testing::random_segments::one_of;
 use crate::types::{Entry, EntryOutcome};
-use crate::version::{Feature, VERSION_MAX, Version};
 
 /// Entries of the log at least, and at most: it ends when it has everything.
 const ENTRIES: Range<usize> = 5000..20_000;
@@ -282,7 +281,7 @@ impl Recorder {
 #[test]
 #[ignore = "writes what dev/scripts/keep.sh keeps"]
 fn keep_a_log() {
-    let known = Known::read(&[Path::new(env!("CARGO_MANIFEST_DIR")).join("proto")]);
+    let known = super::every_field::known();
     let mut runner = TestRunner::deterministic();
     let mut recorder = Recorder::default();
     let mut versions = (1..=VERSION_MAX.0).map(Version).cycle();

@@ -12,7 +12,7 @@ use openraft::EntryPayload;
 use super::replicas::machine;
 use crate::codec::forward::{decode_answers, encode_answers};
 use crate::codec::log::{decode_entry, encode_entry};
-use crate::command::outcome::Decided;
+use crate::outcome::Decided;
 use crate::types::{Entry, EntryOutcome};
 
 /// Entries that are applied together.

@@ -4,23 +4,23 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
+use millrace_metadata::apply::advance;
+use millrace_metadata::command::RegisterNode;
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::Read;
+use millrace_metadata::state::txn::Txn;
 use openraft::EntryPayload;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use proptest::prelude::*;
 use rocksdb::DBRecoveryMode;
 
-use super::harness::register;
-use crate::apply::advance;
 use crate::codec::log::log_id_at;
-use crate::command::RegisterNode;
-use crate::record::LogPosition;
-use crate::state::keys::Family;
-use crate::state::kv::Read;
-use crate::state::txn::Txn;
 use crate::store::blocking::Blocking;
 use crate::store::log::LogStore;
 use crate::store::rocks;
 use crate::store::state::StateDb;
+use crate::testing::harness::register;
 use crate::types::{Entry, LeaderId, Vote};
 
 const PAGE: usize = 4096;

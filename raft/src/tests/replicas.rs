@@ -3,30 +3,30 @@
 use std::sync::Arc;
 
 use millrace_api::id::{ChannelId, Epoch, NodeId};
+use millrace_metadata::command::{
+    CheckState, Command, CompareState, InitCell, MoveStream, Response, StateChecksum, SumState,
+};
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::state::checksum::checksum;
+use millrace_metadata::state::memory::MemoryState;
+use millrace_metadata::state::table::{CellTable, Streams};
+use millrace_metadata::state::txn::Txn;
+use millrace_metadata::version::VERSION_MAX;
 use openraft::EntryPayload;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use proptest::prelude::*;
 
-use super::harness::Model;
-use super::random::{commands, steer, world};
 use crate::codec::log::log_id_at;
-use crate::command::{
-    CheckState, Command, CompareState, InitCell, MoveStream, Response, StateChecksum, SumState,
-};
-use crate::query::StateReader;
-use crate::record::LogPosition;
-use crate::state::checksum::checksum;
-use crate::state::memory::MemoryState;
-use crate::state::table::{CellTable, Streams};
-use crate::state::txn::Txn;
+use crate::reader::StateReader;
 use crate::store::blocking::Blocking;
 use crate::store::changed::Changed;
 use crate::store::dir::MetaDir;
 use crate::store::machine::{Machine, StateMachine};
 use crate::store::snapshot::Snapshot;
 use crate::store::sums::Sum;
+use crate::testing::harness::Model;
+use crate::testing::random::{commands, steer, world};
 use crate::types::Entry;
-use crate::version::VERSION_MAX;
 
 pub fn machine(dir: &std::path::Path) -> Arc<Machine> {
     Machine::open(MetaDir::open(dir, NodeId(1)).unwrap(), Blocking::Inline, None).unwrap()
@@ -146,7 +146,7 @@ fn a_snapshot_has_what_came_along_with_a_stream_that_has_moved() {
 fn a_damaged_transfer_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let source = machine(&dir.path().join("a"));
-    let commands: Vec<Command> = vec![crate::command::InitCell { cell_id: 1 }.into()];
+    let commands: Vec<Command> = vec![millrace_metadata::command::InitCell { cell_id: 1 }.into()];
     source.apply_batch(&entries(&commands)).unwrap();
     let snapshot = source.build().unwrap().snapshot;
     assert!(snapshot.length() > 0);
@@ -207,7 +207,7 @@ fn only_the_newest_snapshot_is_kept() {
     let machine = machine(dir.path());
     let commands: Vec<Command> = (0..3)
         .map(|n| {
-            crate::command::PurgeBasin {
+            millrace_metadata::command::PurgeBasin {
                 basin: millrace_api::id::BasinId(n),
             }
             .into()
@@ -229,7 +229,7 @@ async fn a_snapshot_has_the_state_at_which_its_builder_was_asked_for() {
         let machine = Machine::open(MetaDir::open(dir.path(), NodeId(1)).unwrap(), blocking, None).unwrap();
         let commands: Vec<Command> = (0..9)
             .map(|n| {
-                crate::command::PurgeBasin {
+                millrace_metadata::command::PurgeBasin {
                     basin: millrace_api::id::BasinId(n),
                 }
                 .into()

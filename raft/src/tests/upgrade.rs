@@ -1,11 +1,11 @@
 //! What an earlier release left behind.
 
+use millrace_metadata::record::Applied;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::Read;
+use millrace_metadata::state::table::{AppliedTable, Table};
 use rocksdb::DBRecoveryMode;
 
-use crate::record::Applied;
-use crate::state::keys::Family;
-use crate::state::kv::Read;
-use crate::state::table::{AppliedTable, Table};
 use crate::store::rocks;
 use crate::store::state::StateDb;
 

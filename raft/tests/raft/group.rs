@@ -4,7 +4,7 @@ use millrace_api::config::{BasinConfig, StreamConfig};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::{BasinId, NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::{CreateBasin, CreateMode, CreateStream, InitCell, Outcome};
+use millrace_metadata::command::{CreateBasin, CreateMode, CreateStream, InitCell, Outcome};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Blocking, Meta, MetaOptions, Role};
 

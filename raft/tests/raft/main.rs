@@ -3,6 +3,5 @@
 mod cluster;
 mod crowding;
 mod group;
-mod order;
 mod support;
 mod tcp;

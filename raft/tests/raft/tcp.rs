@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millrace_api::id::{Incarnation, NodeId};
-use millrace_raft::command::{COMMAND_BYTES_MAX, InitCell, RegisterNode};
+use millrace_metadata::command::{COMMAND_BYTES_MAX, InitCell, RegisterNode};
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Fresh, Meta};
 use millrace_raft::grpc::Lost;
-use millrace_raft::identity::{ClusterId, DirectoryId};
-use millrace_raft::refused::Refused;
 use millrace_testkit::wait::eventually;
 
 use crate::support::*;

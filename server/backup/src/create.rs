@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_raft::error::{MetaError, StoreError};
-use millrace_raft::query::View;
-use millrace_raft::state::kv::Read;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::View;
+use millrace_metadata::state::kv::Read;
+use millrace_raft::error::MetaError;
 use millrace_server_base::metrics::Counter;
 use millrace_server_base::traces::{Traced, WORK};
 use tokio::sync::watch;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use millrace_api::id::ChannelId;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::error::{MetaError, StoreError as StateError};
+use millrace_metadata::error::StoreError as StateError;
+use millrace_raft::error::MetaError;
 use millrace_wal::StoreError;
 
 use super::archive::ArchiveError;

@@ -1,9 +1,9 @@
 //! The causes of deletions, and their metric.
 
 use async_trait::async_trait;
-use millrace_raft::command::{DeleteEmptyStream, ExpireStream};
+use millrace_metadata::command::{DeleteEmptyStream, ExpireStream};
+use millrace_metadata::query::StreamRecord;
 use millrace_raft::error::MetaError;
-use millrace_raft::query::StreamRecord;
 
 use crate::metrics::{Counter, Registry};
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use millrace_metadata::version::Release;
 use millrace_raft::group::Blocking;
 use millrace_raft::knowledge::Knowledge;
-use millrace_raft::version::Release;
 use millrace_wal::{DiskOptions, LogSettings, StoreEnvOptions, StoreError, Use, ZoneStore, open_url};
 use tokio::io::{AsyncRead, AsyncWrite};
 

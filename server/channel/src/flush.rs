@@ -25,7 +25,7 @@ use bytes::BytesMut;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, FlushSeq, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
-use millrace_raft::query::{Fencing, Producers};
+use millrace_metadata::query::{Fencing, Producers};
 use millrace_server_base::config::FlushLimits;
 use millrace_wal::Frame;
 use rustc_hash::FxHashMap;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, Epoch, StreamId};
-use millrace_raft::version::{Feature, Version};
+use millrace_metadata::version::{Feature, Version};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

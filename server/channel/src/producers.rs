@@ -7,7 +7,7 @@
 use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::{Conditions, Producer, Reason};
 use millrace_api::position::SeqNum;
-use millrace_raft::query::{ProducerEntry, Producers};
+use millrace_metadata::query::{ProducerEntry, Producers};
 use tokio::time::Instant;
 
 use crate::unknown_producers::UnknownProducers;

@@ -32,11 +32,12 @@ use millrace_api::id::{
 };
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::proto;
-use millrace_raft::command::{ActivateChannel, AssignChannel, SealEpoch};
-use millrace_raft::error::{MetaError, StoreError};
+use millrace_metadata::command::{ActivateChannel, AssignChannel, SealEpoch};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChannelRecord, ChannelStreamlet, Producers, Slot};
+use millrace_metadata::refused::Refused;
+use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::{ChannelRecord, ChannelStreamlet, Producers, Slot};
-use millrace_raft::refused::Refused;
 use millrace_server_base::env::Env;
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_wal::{
@@ -706,7 +707,7 @@ pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, StoredCommand)>, prost:
 mod tests {
     use millrace_api::config::{ResolvedStreamConfig, StorageClass};
     use millrace_api::id::{BasinId, FlushSeq, Nonce, StreamletId};
-    use millrace_raft::query::Fencing;
+    use millrace_metadata::query::Fencing;
     use millrace_wal::fault::{Fault, FaultStore, Faults, Rule};
     use millrace_wal::{ChunkKind, ChunkMeta, FrameHeader, MemoryStore, WalOptions, Zone, ZoneStore};
 
@@ -717,7 +718,7 @@ mod tests {
     fn record(epoch: u64) -> ChannelRecord {
         ChannelRecord {
             channel: ChannelId(1),
-            phase: millrace_raft::query::ChannelPhase::Open,
+            phase: millrace_metadata::query::ChannelPhase::Open,
             class: StorageClass::Standard,
             owner: None,
             epoch: Epoch(epoch),

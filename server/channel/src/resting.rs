@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millrace_api::id::StreamId;
-use millrace_raft::command::{BULK_STREAMS_MAX, Command, DeactivateStream, DeactivateStreams};
+use millrace_metadata::command::{BULK_STREAMS_MAX, Command, DeactivateStream, DeactivateStreams};
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Feature;
 use tokio::time::Instant;
 
 use super::task::{ChannelTask, JobDone, RETRY_PAUSE};

@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 use millrace_api::batch::{AppendBatch, Part};
 use millrace_api::id::{StreamId, StreamletId, WriterId};
 use millrace_api::position::{StreamPosition, Timestamp};
-use millrace_raft::query::Producers;
+use millrace_metadata::query::Producers;
 use millrace_wal::{FRAME_HEADER_LEN, Frame, FrameFlags, FrameHeader, FrameKind, FrameWriter};
 use prost::Message;
 

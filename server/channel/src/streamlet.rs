@@ -22,7 +22,7 @@ use millrace_api::id::{BasinId, ChunkSeq, StreamId, StreamletId};
 use millrace_api::limits::AES_GCM_SEQ_NUM_MAX;
 use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::read::Seek;
-use millrace_raft::query::{ChannelStreamlet, Fencing, Producers};
+use millrace_metadata::query::{ChannelStreamlet, Fencing, Producers};
 use millrace_server_base::config::TrimGrace;
 use millrace_wal::Frame;
 use rustc_hash::FxHashMap;

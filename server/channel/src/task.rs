@@ -19,11 +19,12 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId};
-use millrace_raft::command::{ActivateStream, CloseStreamlet, DeactivateStream};
-use millrace_raft::error::{MetaError, StoreError};
+use millrace_metadata::command::{ActivateStream, CloseStreamlet, DeactivateStream};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::StreamRecord;
+use millrace_metadata::refused::Refused;
+use millrace_raft::error::MetaError;
 use millrace_raft::group::{Meta, OpenedStreams};
-use millrace_raft::query::StreamRecord;
-use millrace_raft::refused::Refused;
 use millrace_relay::rare;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::usage::Usage;

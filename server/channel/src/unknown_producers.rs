@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millrace_api::durable::{Producer, Reason};
-use millrace_raft::query::PRODUCERS_MAX;
+use millrace_metadata::query::PRODUCERS_MAX;
 use tokio::time::Instant;
 
 /// The npm client has this many requests in flight by default. Told of a longer gap, it can wait forever.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, ZoneGen};
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_wal::{EpochGens, ReadError, Wal};
 use tokio::sync::watch;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Feature;
 use millrace_server_base::space::{Level, Space};
 use millrace_server_channel::peer::pb;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, NodeId};
+use millrace_metadata::record::Period;
 use millrace_raft::group::{Leadership, Meta};
-use millrace_raft::record::Period;
 use millrace_server_base::clock::{CellClock, MedianClock};
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;

@@ -14,12 +14,12 @@ use std::time::Duration;
 use millrace_api::id::ChannelId;
 use millrace_api::id::Incarnation;
 use millrace_api::id::NodeId;
-use millrace_raft::command::{RegisterFrontend, RegisterNode, RegisterWorker, SetDuties};
+use millrace_metadata::command::{RegisterFrontend, RegisterNode, RegisterWorker, SetDuties};
+use millrace_metadata::query::Duties;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{GroupRuntime, Meta};
-use millrace_raft::query::Duties;
-use millrace_raft::refused::Refused;
-use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::Role;
 use millrace_server_base::env::Env;
@@ -308,7 +308,7 @@ impl Registrations {
 mod tests {
     use std::cell::{Cell, RefCell};
 
-    use millrace_raft::command::ExpireNode;
+    use millrace_metadata::command::ExpireNode;
     use millrace_raft::group::MetaOptions;
 
     use super::*;

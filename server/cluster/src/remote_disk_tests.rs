@@ -3,7 +3,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use millrace_api::id::{Incarnation, NodeId, ZoneGen};
-use millrace_raft::command::RegisterNode;
+use millrace_metadata::command::RegisterNode;
 use millrace_raft::group::MemberSlot;
 use millrace_raft::group::Timing;
 use millrace_raft::grpc;

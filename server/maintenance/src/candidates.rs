@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_api::id::ChannelId;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::SegmentObjectRecord;
 use millrace_raft::group::Meta;
-use millrace_raft::query::SegmentObjectRecord;
 use millrace_raft::store::changed::{ChangeFeed, Changed};
 use millrace_server_segments::compactor::choose;
 use millrace_server_segments::compactor::interleaved::is_interleaved;
@@ -181,7 +181,7 @@ impl Source {
 mod tests {
     use millrace_api::id::{Epoch, FlushSeq};
     use millrace_api::segment::SegmentOrigin;
-    use millrace_raft::command::DropSegments;
+    use millrace_metadata::command::DropSegments;
 
     use super::*;
     use millrace_server_stores::fixture::{CHANNEL, Fixture, STREAM};

@@ -18,13 +18,13 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     BULK_STREAMS_MAX, MARK_LIMIT_MAX, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams,
 };
+use millrace_metadata::query::StreamRecord;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::StreamRecord;
-use millrace_raft::version::Feature;
 use millrace_server_base::config::Task;
 use millrace_server_base::env::Env;
 use millrace_server_channel::peer::channels::Channels;
@@ -203,7 +203,7 @@ impl Deletion {
 #[cfg(test)]
 mod tests {
     use millrace_api::name::BasinName;
-    use millrace_raft::command::{CloseStreamlet, DeleteBasin};
+    use millrace_metadata::command::{CloseStreamlet, DeleteBasin};
 
     use super::*;
     use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE, STREAM};

@@ -10,11 +10,12 @@
 use std::time::Duration;
 
 use millrace_api::id::StreamId;
-use millrace_raft::command::{INDEX_LIMIT_MAX, IndexStreams, RebuildStreamIndex};
-use millrace_raft::error::{MetaError, StoreError};
+use millrace_metadata::command::{INDEX_LIMIT_MAX, IndexStreams, RebuildStreamIndex};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{IndexCheck, IndexPhase, IndexVerdict, View};
+use millrace_metadata::version::Feature;
+use millrace_raft::error::MetaError;
 use millrace_raft::group::{Meta, Role};
-use millrace_raft::query::{IndexCheck, IndexPhase, IndexVerdict, View};
-use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::metrics::{Counter, Registry};
 use millrace_server_base::space::Space;

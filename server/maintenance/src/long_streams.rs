@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millrace_api::id::StreamId;
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::store::changed::{ChangeFeed, Changed};
 

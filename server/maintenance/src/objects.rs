@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::command::ForgetObjects;
+use millrace_metadata::command::ForgetObjects;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::config::Task;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_server_base::traces::{WORK, fail};
 use millrace_server_channel::peer::channels::Channels;

@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, ChannelId, Incarnation, NodeId, StreamId};
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{NodeRecord, StateReader};
-use millrace_raft::version::Feature;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::NodeRecord;
+use millrace_metadata::version::Feature;
+use millrace_raft::reader::StateReader;
 use millrace_server_base::config::{Task, Tasks};
 
 /// One of several equal parts.
@@ -162,7 +163,7 @@ impl Share {
 
 #[cfg(test)]
 mod tests {
-    use millrace_raft::query::Duties;
+    use millrace_metadata::query::Duties;
 
     use super::*;
 

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::query::NodeRecord;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Asked, Meta, Role, Upgrade};
-use millrace_raft::query::NodeRecord;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::FinalizeAfter;
 use tokio_util::sync::CancellationToken;
@@ -109,10 +109,10 @@ mod tests {
     use millrace_api::config::BasinConfig;
     use millrace_api::id::{BasinId, Incarnation};
     use millrace_api::name::BasinName;
-    use millrace_raft::command::{CreateBasin, CreateMode, RegisterNode};
+    use millrace_metadata::command::{CreateBasin, CreateMode, RegisterNode};
+    use millrace_metadata::version::{Release, VERSION_MAX, Version};
     use millrace_raft::group::MetaOptions;
     use millrace_raft::identity::{Identity, Introduction, Member};
-    use millrace_raft::version::{Release, VERSION_MAX, Version};
     use millrace_server_base::env::Env;
 
     use super::*;

@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::name::BasinName;
-use millrace_raft::command::FoldUsage;
-use millrace_raft::error::{MetaError, StoreError};
+use millrace_metadata::command::FoldUsage;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::Holder;
+use millrace_metadata::version::Feature;
+use millrace_raft::error::MetaError;
 use millrace_raft::group::{Meta, Role};
-use millrace_raft::query::Holder;
-use millrace_raft::version::Feature;
 use millrace_server_base::metrics::Registry;
 use millrace_server_base::usage::reports::Reports;
 use parking_lot::Mutex;

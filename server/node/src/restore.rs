@@ -6,9 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use millrace_api::id::NodeId;
-use millrace_raft::identity::{ClusterId, DirectoryId};
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::record::Security;
 use millrace_raft::offline::Founder;
-use millrace_raft::record::Security;
 pub use millrace_server_backup::restore::{Gap, Request, RestoreError, Scope, Step};
 
 use millrace_server_backup::restore::{Layout, Place, Plan};

@@ -20,13 +20,13 @@ use bytes::Bytes;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     DROP_LIMIT_MAX, DropIndex, DropSegments, ExpireSegments, FlushedObject, PackChain, SegmentsDropped,
     UnpackChain,
 };
+use millrace_metadata::query::{ChainLink, ManifestRecord, PackedSegment};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::{ChainLink, ManifestRecord, PackedSegment};
 use millrace_server_base::env::Env;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{FormatError, Payload, ReadRange, StoreError, ZoneStore};
@@ -59,8 +59,8 @@ pub enum ChainError {
     Missing(SegmentObjectId),
 }
 
-impl From<millrace_raft::error::StoreError> for ChainError {
-    fn from(error: millrace_raft::error::StoreError) -> Self {
+impl From<millrace_metadata::error::StoreError> for ChainError {
+    fn from(error: millrace_metadata::error::StoreError) -> Self {
         Self::Meta(error.into())
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
-use millrace_raft::error::StoreError as StateError;
+use millrace_metadata::error::StoreError as StateError;
+use millrace_metadata::query::View;
 use millrace_raft::group::Meta;
-use millrace_raft::query::View;
 use millrace_server_base::env::Env;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};

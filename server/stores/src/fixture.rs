@@ -12,12 +12,12 @@ use millrace_api::id::{
 };
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::*;
-use millrace_raft::group::{Meta, MetaOptions};
-use millrace_raft::query::{
+use millrace_metadata::command::*;
+use millrace_metadata::query::{
     ChannelRecord, DurableSettings, Fencing, ForkRequest, ProducerEntry, Producers, Slot,
 };
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::version::VERSION_MAX;
+use millrace_raft::group::{Meta, MetaOptions};
 use millrace_server_channel::claims::Claims;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::segment::SegmentObject;

@@ -39,7 +39,7 @@ pub mod stores;
 use millrace_api::config::StorageClass;
 use millrace_api::id::ZoneGen;
 use millrace_api::printable::without_userinfo;
-use millrace_raft::query::ZoneRecord;
+use millrace_metadata::query::ZoneRecord;
 use millrace_server_base::config::{STANDARD_ZONE, zone_numbers};
 
 /// Replica stores that must have a chunk before it is durable.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Feature;
 use millrace_server_base::config::{FlushLimits, TrimGrace};
 use millrace_wal::LogSettings;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::ZoneGen;
-use millrace_raft::command::RegisterZone;
+use millrace_metadata::command::RegisterZone;
+use millrace_metadata::query::ZoneRecord;
+use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ZoneRecord;
-use millrace_raft::refused::Refused;
 use millrace_server_base::config::ExpressZone;
 use millrace_server_base::env::Env;
 use millrace_wal::zone::PreflightError;

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, ZoneGen};
-use millrace_raft::command::{Command, RegisterZone, RelocateZone};
-use millrace_raft::error::{MetaError, StoreError};
-use millrace_raft::query::{EpochState, View};
-use millrace_raft::version::{Feature, Version};
+use millrace_metadata::command::{Command, RegisterZone, RelocateZone};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{EpochState, View};
+use millrace_metadata::version::{Feature, Version};
+use millrace_raft::error::MetaError;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::claims::Claims;
 use millrace_server_channel::wals::Wals;

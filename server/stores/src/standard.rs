@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::ZoneGen;
+use millrace_metadata::command::{InitCell, RegisterZone};
+use millrace_metadata::query::ZoneRecord;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::bucket::holds_log;
-use millrace_raft::command::{InitCell, RegisterZone};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ZoneRecord;
-use millrace_raft::refused::Refused;
-use millrace_raft::version::Feature;
 use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::MayPass;
@@ -301,7 +301,7 @@ pub async fn identify(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta) -> Resu
     let (cell, zones) = meta
         .state()
         .at_once(|view| Ok((view.cell_id()?, view.zones()?)))
-        .map_err(|error: millrace_raft::error::StoreError| MetaError::from(error))?;
+        .map_err(|error: millrace_metadata::error::StoreError| MetaError::from(error))?;
     let cell = cell.ok_or_else(|| unusable(url, &"the metadata does not belong to a cell yet"))?;
     if found.cell != cell {
         return Err(StoreError::OtherCell {

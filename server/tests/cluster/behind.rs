@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use millrace_api::config::{Patch, RetentionPolicy, StreamReconfiguration};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
-use millrace_raft::command::{ActivateStream, DeleteStream, ReconfigureStream};
+use millrace_metadata::command::{ActivateStream, DeleteStream, ReconfigureStream};
 use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::Settings;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::version::VERSION_MAX;
 use tokio::time::Instant;
 
 use crate::cell::{Cell, PATIENCE, eventually, stream};

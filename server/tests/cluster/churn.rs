@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use millrace_api::config::{BasinReconfiguration, Named, StorageClass, StreamConfig};
 use millrace_api::id::StreamId;
-use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream};
+use millrace_metadata::command::{CreateActiveStream, CreateMode, CreateStream};
 use millrace_server_node::config::Settings;
 
 use crate::cell::{Cell, eventually, internal, stream};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::name::StreamName;
-use millrace_raft::query::StreamRecord;
+use millrace_metadata::query::StreamRecord;
 use millrace_server_node::config::Settings;
 
 use crate::cell::{Cell, stream};

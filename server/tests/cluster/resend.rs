@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::id::{ChunkSeq, Epoch};
 use millrace_api::name::StreamName;
-use millrace_raft::query::{ChannelRecord, ChannelStreamlet, Slot};
+use millrace_metadata::query::{ChannelRecord, ChannelStreamlet, Slot};
 use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::Settings;
 use millrace_server_service::operations::{AppendSession, PendingAck};

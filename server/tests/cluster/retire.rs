@@ -10,7 +10,7 @@ use futures::future::{join, join_all, join3};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch};
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::query::ChannelRecord;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::Settings;
 use millrace_wal::ChunkId;

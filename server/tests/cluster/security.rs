@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use millrace_api::name::BasinName;
-use millrace_raft::command::{RaiseSecurity, SetVersion};
-use millrace_raft::record::Security;
-use millrace_raft::version::Version;
+use millrace_metadata::command::{RaiseSecurity, SetVersion};
+use millrace_metadata::record::Security;
+use millrace_metadata::version::Version;
 use millrace_server_node::config::{AuthMode, FinalizeAfter, Role, Settings};
 use millrace_testkit::http_client;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
-use millrace_raft::command::DeleteStream;
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::command::DeleteStream;
+use millrace_metadata::query::ChannelRecord;
 use millrace_server_base::error::ServiceError;
 use millrace_wal::fault::{Cut, Fault, Rule};
 use tokio::time::{Instant, sleep};

@@ -1,8 +1,8 @@
 //! What changes for a node when the cluster version is raised.
 
 use millrace_api::id::NodeId;
-use millrace_raft::command::SetVersion;
-use millrace_raft::version::{Release, VERSION_MAX, Version};
+use millrace_metadata::command::SetVersion;
+use millrace_metadata::version::{Release, VERSION_MAX, Version};
 use millrace_server_base::config::{FlushLimits, TrimGrace};
 use millrace_server_node::config::{FinalizeAfter, Settings};
 use millrace_server_stores::logs;

@@ -1,7 +1,7 @@
 //! What was used adds up, whichever nodes were asked, and whichever of them are there still.
 
-use millrace_raft::command::SetVersion;
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::command::SetVersion;
+use millrace_metadata::version::VERSION_MAX;
 use millrace_testkit::metrics::{Metrics, settles};
 
 use crate::cell::{Cell, stream};

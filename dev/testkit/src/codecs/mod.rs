@@ -54,8 +54,12 @@ type FieldPath = Vec<FieldDescriptor>;
 impl Codecs {
     /// Reads the files in the `proto` directory of the crate at `manifest_dir`.
     pub fn new(manifest_dir: &str, rules: Rules) -> Self {
+        Self::with_messages(Known::read(&[Path::new(manifest_dir).join("proto")]), rules)
+    }
+
+    pub fn with_messages(known: Known, rules: Rules) -> Self {
         Self {
-            known: Known::read(&[Path::new(manifest_dir).join("proto")]),
+            known,
             rules,
             expected: BTreeSet::new(),
             covered: BTreeSet::new(),

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, NodeId};
+use millrace_metadata::version::Release;
 use millrace_raft::group::{Blocking, Meta};
-use millrace_raft::version::Release;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_channel::peer::channels::{Channels, Owned};

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{Command, CommitFlush, Response};
+use millrace_metadata::command::{Command, CommitFlush, Response};
+use millrace_metadata::refused::Refused;
 use millrace_raft::knowledge::Knowledge;
-use millrace_raft::refused::Refused;
 use millrace_server_base::env::Env;
 use millrace_server_node::node::cache::Cache;
 use parking_lot::Mutex;

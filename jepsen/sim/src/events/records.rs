@@ -1,8 +1,8 @@
 //! No record is in an entry of the metadata log or in a row, if all streams were created at cluster version 3 (M1).
 
 use memchr::memmem::Finder;
-use millrace_raft::command::Command;
-use millrace_raft::version::Feature;
+use millrace_metadata::command::Command;
+use millrace_metadata::version::Feature;
 
 use crate::findings::Findings;
 

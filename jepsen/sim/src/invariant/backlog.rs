@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use bytes::Bytes;
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::query::ChannelRecord;
 use millrace_wal::ChunkId;
 
 /// Eight flushes' worth may be in segments already, and eight more may wait.
@@ -33,7 +33,7 @@ pub fn check(
 #[cfg(test)]
 mod tests {
     use millrace_api::id::{ChunkSeq, Epoch};
-    use millrace_raft::record::Slot;
+    use millrace_metadata::record::Slot;
 
     use super::*;
     use crate::invariant::replica::Replica;

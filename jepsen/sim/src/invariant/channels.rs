@@ -2,7 +2,7 @@
 //! stream and an open heir, and is reopened before another one is created (R1).
 
 use anyhow::{Context, ensure};
-use millrace_raft::query::{ChannelRecord, View, heir};
+use millrace_metadata::query::{ChannelRecord, View, heir};
 
 #[derive(Default)]
 pub struct Channels {
@@ -68,7 +68,7 @@ fn follows(before: &[ChannelRecord], now: &[ChannelRecord]) -> anyhow::Result<()
 #[cfg(test)]
 mod tests {
     use millrace_api::id::ChannelId;
-    use millrace_raft::query::ChannelPhase;
+    use millrace_metadata::query::ChannelPhase;
 
     use super::*;
     use crate::invariant::replica::Replica;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use millrace_api::id::StreamId;
-use millrace_raft::query::StreamRecord;
+use millrace_metadata::query::StreamRecord;
 
 use crate::ambient::who_told;
 
@@ -45,7 +45,7 @@ impl Deletions {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::Epoch;
-    use millrace_raft::record::Deletion;
+    use millrace_metadata::record::Deletion;
 
     use super::*;
     use crate::invariant::replica::{Replica, STREAM};

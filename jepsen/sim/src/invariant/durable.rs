@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::query::ChannelRecord;
 
 #[derive(Default)]
 pub struct Durable {
@@ -43,7 +43,7 @@ impl Durable {
 
 #[cfg(test)]
 mod tests {
-    use millrace_raft::record::{Seal, Slot};
+    use millrace_metadata::record::{Seal, Slot};
 
     use super::*;
     use crate::invariant::replica::Replica;

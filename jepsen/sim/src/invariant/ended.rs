@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use millrace_api::config::RetentionPolicy;
 use millrace_api::name::BasinName;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{Holder, View};
-use millrace_raft::version::Feature;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{Holder, View};
+use millrace_metadata::version::Feature;
 
 use super::walk::{self, Walked};
 use crate::lifetimes::SHORT_SECS;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use millrace_raft::query::View;
-use millrace_raft::record::{Owner, Seal};
+use millrace_metadata::query::View;
+use millrace_metadata::record::{Owner, Seal};
 
 #[derive(Default)]
 pub struct Epochs {

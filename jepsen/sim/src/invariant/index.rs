@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use millrace_api::id::{BasinId, StreamId};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChainLink, Holder, IndexPhase, IndexVerdict, StateReader, View};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChainLink, Holder, IndexPhase, IndexVerdict, View};
+use millrace_raft::reader::StateReader;
 
 use super::walk::{self, Walked};
 

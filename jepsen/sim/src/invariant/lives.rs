@@ -2,7 +2,7 @@
 //! row has no producer's request without its records (L1).
 
 use anyhow::ensure;
-use millrace_raft::query::View;
+use millrace_metadata::query::View;
 
 /// More than a run has.
 const STREAMS_MAX: usize = 1000;

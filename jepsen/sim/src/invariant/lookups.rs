@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::query::{StateReader, View};
+use millrace_metadata::query::View;
+use millrace_raft::reader::StateReader;
 
 /// Basins, and streams of each, that one look takes in.
 const ITEMS_MAX: usize = 1000;

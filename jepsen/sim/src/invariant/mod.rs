@@ -35,9 +35,9 @@ use std::time::Duration;
 
 use millrace_api::id::ChannelId;
 use millrace_api::segment::SEGMENT_PREFIX;
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::ChannelRecord;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
 use millrace_server_channel::peer::channels::Owned;
 
 pub use self::ended::Ending;

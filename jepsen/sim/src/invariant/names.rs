@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::query::{ChannelRecord, View};
+use millrace_metadata::query::{ChannelRecord, View};
 
 /// Objects of a channel that one look takes in.
 const OBJECTS_MAX: usize = 1000;

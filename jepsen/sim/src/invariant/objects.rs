@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::config::StorageClass;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId, SegmentOrigin};
-use millrace_raft::query::{ChannelRecord, View};
+use millrace_metadata::query::{ChannelRecord, View};
 use millrace_wal::ChunkId;
 use millrace_wal::segment::Manifest;
 

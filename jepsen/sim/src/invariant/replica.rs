@@ -4,18 +4,18 @@ use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
 use millrace_api::id::{BasinId, ChannelId, Epoch, FlushSeq, Incarnation, NodeId, StreamId, ZoneGen};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin, SegmentRow};
-use millrace_raft::apply::{advance, apply};
-use millrace_raft::command::{
+use millrace_metadata::apply::{advance, apply};
+use millrace_metadata::command::{
     AssignChannel, Command, CreateBasin, CreateChannel, CreateMode, CreateStream, IndexStreams, InitCell,
     RegisterNode, RegisterZone, SetVersion,
 };
-use millrace_raft::query::{ChannelRecord, View};
-use millrace_raft::record::segment::{ChainRow, SegmentObjectRow};
-use millrace_raft::record::{LogPosition, StreamRecord};
-use millrace_raft::state::memory::MemoryState;
-use millrace_raft::state::table::{Channels, Nodes, ReadTable, SegmentObjects, Segments, Streams};
-use millrace_raft::state::txn::Txn;
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::query::{ChannelRecord, View};
+use millrace_metadata::record::segment::{ChainRow, SegmentObjectRow};
+use millrace_metadata::record::{LogPosition, StreamRecord};
+use millrace_metadata::state::memory::MemoryState;
+use millrace_metadata::state::table::{Channels, Nodes, ReadTable, SegmentObjects, Segments, Streams};
+use millrace_metadata::state::txn::Txn;
+use millrace_metadata::version::VERSION_MAX;
 
 const CHANNEL: ChannelId = ChannelId(1);
 const GEN: ZoneGen = ZoneGen(7);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use millrace_raft::query::View;
+use millrace_metadata::query::View;
 
 /// Indices that are remembered.
 const KEPT: usize = 10_000;

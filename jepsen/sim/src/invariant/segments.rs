@@ -2,7 +2,7 @@
 //! as metadata says).
 
 use anyhow::ensure;
-use millrace_raft::query::View;
+use millrace_metadata::query::View;
 
 /// Streams of a basin, and segments of a stream, that one look takes in.
 const ITEMS_MAX: usize = 1000;

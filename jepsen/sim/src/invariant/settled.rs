@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{NodeRecord, PackedSegment, StreamRecord, View};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{NodeRecord, PackedSegment, StreamRecord, View};
 use millrace_server_segments::compactor::choose;
 
 /// From the end of the clients.

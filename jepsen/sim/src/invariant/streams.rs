@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use millrace_api::id::ChannelId;
-use millrace_raft::query::{StreamRecord, View};
+use millrace_metadata::query::{StreamRecord, View};
 
 /// Streams of a basin that one look takes in.
 const STREAMS_MAX: usize = 1000;
@@ -92,7 +92,7 @@ impl Streams {
 mod tests {
     use millrace_api::id::StreamletId;
     use millrace_api::position::StreamPosition;
-    use millrace_raft::record::OpenStreamlet;
+    use millrace_metadata::record::OpenStreamlet;
 
     use super::*;
     use crate::invariant::replica::Replica;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use millrace_api::config::StorageClass;
+use millrace_metadata::query::ChannelRecord;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
 use millrace_server_base::usage::counter::Counter;
 
 use crate::tenants::usage::Appends;

@@ -1,8 +1,8 @@
 //! What a walk over all streams and their segments finds. It uses no row of the stream index.
 
 use millrace_api::config::RetentionPolicy;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChainLink, StreamRecord, View};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChainLink, StreamRecord, View};
 
 const PAGE: usize = 1000;
 

@@ -1,7 +1,7 @@
 //! No worker votes, and no channel belongs to a node that is forgotten (W1).
 
 use anyhow::ensure;
-use millrace_raft::query::{FRONTENDS_FROM, View};
+use millrace_metadata::query::{FRONTENDS_FROM, View};
 
 pub fn check_voters(voters: &[u64]) -> anyhow::Result<()> {
     let worker = voters.iter().find(|voter| **voter >= FRONTENDS_FROM);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use millrace_api::config::StorageClass;
 use millrace_api::id::ChunkSeq;
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::query::ChannelRecord;
 use millrace_server_stores::EXPRESS_QUORUM;
 use millrace_wal::ChunkId;
 use millrace_wal::format::{CHUNK_HEADER_LEN, decode_header};
@@ -95,7 +95,7 @@ pub fn is_chunk(header: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::{ChannelId, Epoch, FlushSeq, Incarnation, NodeId, Nonce};
-    use millrace_raft::record::{EpochState, Owner, Seal, Slot};
+    use millrace_metadata::record::{EpochState, Owner, Seal, Slot};
     use millrace_wal::{Chunk, ChunkBuilder, ChunkKind, ChunkMeta};
 
     use super::*;
@@ -121,7 +121,7 @@ mod tests {
         };
         ChannelRecord {
             channel: ChannelId(1),
-            phase: millrace_raft::query::ChannelPhase::Open,
+            phase: millrace_metadata::query::ChannelPhase::Open,
             class: StorageClass::Express,
             owner: None,
             epoch: Epoch(2),

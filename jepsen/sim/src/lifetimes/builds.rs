@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use millrace_api::id::StreamId;
-use millrace_raft::query::{IndexPhase, IndexProgress};
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::query::{IndexPhase, IndexProgress};
+use millrace_metadata::version::VERSION_MAX;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use turmoil::Sim;

@@ -7,16 +7,16 @@ use anyhow::anyhow;
 use async_trait::async_trait;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, Incarnation, NodeId, ZoneGen};
-use millrace_raft::apply::{advance, apply};
-use millrace_raft::command::{
+use millrace_metadata::apply::{advance, apply};
+use millrace_metadata::command::{
     ActivateChannel, AssignChannel, Command, CreateChannel, ExpireNode, InitCell, RegisterNode, RegisterZone,
     Response, SealEpoch,
 };
-use millrace_raft::query::{ChannelRecord, View};
-use millrace_raft::record::LogPosition;
-use millrace_raft::refused::Refused;
-use millrace_raft::state::memory::MemoryState;
-use millrace_raft::state::txn::Txn;
+use millrace_metadata::query::{ChannelRecord, View};
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::state::memory::MemoryState;
+use millrace_metadata::state::txn::Txn;
 use millrace_wal::{ChannelHistory, SealedEpoch, UnsealedEpoch};
 
 pub const CHANNEL: ChannelId = ChannelId(1);

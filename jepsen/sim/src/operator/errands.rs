@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use millrace_api::id::{ChannelId, StreamId};
-use millrace_raft::command::{CloseChannel, Command, ReopenChannel};
+use millrace_metadata::command::{CloseChannel, Command, ReopenChannel};
 use millrace_raft::group::Meta;
 use millrace_server_channel::peer::channels::Channels;
 use rand::rngs::SmallRng;

@@ -11,14 +11,14 @@ use anyhow::Context;
 use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex, RenewStream, RenewStreams,
 };
+use millrace_metadata::query::ChannelRecord;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::{Feature, VERSION_MAX, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
-use millrace_raft::refused::Refused;
-use millrace_raft::version::{Feature, VERSION_MAX, Version};
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_maintenance::replace_alone::is_replaced;
 use millrace_server_node::config::Role;

@@ -11,9 +11,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_metadata::state::table::{Table, VERSION, VersionTable};
+use millrace_metadata::version::{Release, TooNew, VERSION_MAX, Version};
 use millrace_raft::knowledge::Knowledge;
-use millrace_raft::state::table::{Table, VERSION, VersionTable};
-use millrace_raft::version::{Release, TooNew, VERSION_MAX, Version};
 use millrace_server_base::env::Env;
 use millrace_server_node::config::FinalizeAfter;
 use parking_lot::{Mutex, MutexGuard};

@@ -1,10 +1,10 @@
 //! A store that has lost or changed objects, or was written by a newer release.
 
+use millrace_metadata::error::StoreError;
+use millrace_metadata::version::{VERSION_MAX, Version};
 use millrace_wal::ReadRange;
 
 use super::*;
-use crate::error::StoreError;
-use crate::version::{VERSION_MAX, Version};
 
 /// Starts a process, which must fail without writing anything.
 async fn refusal(world: &World) -> MetaError {

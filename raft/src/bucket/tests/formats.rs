@@ -2,6 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use millrace_metadata::command::Command;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::record::LogPosition;
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::memory::MemoryState;
+use millrace_metadata::state::txn::Changes;
+use millrace_metadata::version::{VERSION_MAX, Version};
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use prost::Message;
@@ -10,16 +17,10 @@ use crate::bucket::describe;
 use crate::bucket::format::*;
 use crate::bucket::state::Cursor;
 use crate::codec::log::log_id_at;
-use crate::command::Command;
-use crate::error::StoreError;
 use crate::pb;
-use crate::record::LogPosition;
-use crate::state::keys::Family;
-use crate::state::memory::MemoryState;
-use crate::state::txn::Changes;
-use crate::tests::{every_field, harness, random};
+use crate::testing::{harness, random};
+use crate::tests::every_field;
 use crate::types::Entry;
-use crate::version::{VERSION_MAX, Version};
 
 const WRITER: u128 = 0xab;
 

@@ -3,14 +3,15 @@
 use std::fs;
 use std::path::Path;
 
+use millrace_metadata::state::keys::Family;
+use millrace_metadata::state::kv::Read;
+use millrace_metadata::state::txn::Changes;
+use millrace_metadata::version::VERSION_MAX;
+
 use super::*;
 use crate::group::{MetaOptions, Role};
-use crate::state::keys::Family;
-use crate::state::kv::Read;
-use crate::state::txn::Changes;
 use crate::store::dir::names_in;
 use crate::store::state::StateDb;
-use crate::version::VERSION_MAX;
 
 async fn open_cached(world: &World, dir: &Path) -> Result<Meta, MetaError> {
     let options = StandaloneOptions {

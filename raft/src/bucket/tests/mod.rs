@@ -22,7 +22,7 @@ use self::link::{Fault, Link, Op};
 use super::{Clock, LEASE, StoreLog, Thresholds, format};
 use crate::error::MetaError;
 use crate::group::{Blocking, Log, Meta, StandaloneOptions};
-use crate::tests::harness::{create_basin, create_stream, stream_name};
+use crate::testing::harness::{create_basin, create_stream, stream_name};
 
 /// A state after every four objects, in several parts.
 const OFTEN: Thresholds = Thresholds {

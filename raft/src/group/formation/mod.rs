@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use millrace_metadata::record::MemberNode;
 use openraft::ReadPolicy;
 use openraft::ServerState;
 
@@ -22,7 +23,6 @@ use super::{Meta, MetaOptions};
 use crate::error::MetaError;
 use crate::identity::{Fenced, Introduction, PeerAddress};
 use crate::network::Peer;
-use crate::record::MemberNode;
 
 /// Time between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(300);

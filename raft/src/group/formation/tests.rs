@@ -1,8 +1,9 @@
 use millrace_api::id::NodeId;
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::version::Release;
 
 use super::*;
-use crate::identity::{ClusterId, DirectoryId, Identity, Member};
-use crate::version::Release;
+use crate::identity::{Identity, Member};
 
 fn peers() -> Vec<PeerAddress> {
     let peer = |node: u64| PeerAddress {

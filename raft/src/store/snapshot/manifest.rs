@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use millrace_metadata::codec::{DecodeError, Proto, from_proto, strictly};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::record::Applied;
+use millrace_metadata::version::Version;
 use prost::Message;
 
-use crate::codec::{DecodeError, Proto, from_proto, strictly};
-use crate::error::StoreError;
 use crate::pb;
-use crate::record::Applied;
 use crate::store::dir::names_in;
-use crate::version::Version;
 
 /// Most files of one snapshot.
 const FILES_MAX: usize = 100_000;

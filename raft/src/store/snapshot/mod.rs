@@ -19,16 +19,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millrace_metadata::codec::DecodeError;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::record::{Applied, LogPosition};
+use millrace_metadata::state::table::ReadTable;
+use millrace_metadata::version::Version;
+
 use self::manifest::{MANIFEST, Manifest, encode, list_files, read_manifest, sealed};
-use crate::codec::DecodeError;
 use crate::codec::log::{position_of, stored_membership};
-use crate::error::StoreError;
-use crate::record::{Applied, LogPosition};
-use crate::state::table::ReadTable;
 use crate::store::dir::{names_in, remove_if_there, sync_dir, write_durably};
 use crate::store::state::StateDb;
 use crate::types::SnapshotMeta;
-use crate::version::Version;
 
 pub use self::transfer::{PIECE_BYTES_MAX, Pieces, Receiver};
 

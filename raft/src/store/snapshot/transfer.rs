@@ -5,14 +5,14 @@ use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use millrace_metadata::error::StoreError;
+use millrace_metadata::version::Version;
 use prost::Message;
 
 use super::Snapshot;
 use super::manifest::{Manifest, decode};
-use crate::error::StoreError;
 use crate::pb;
 use crate::store::dir::remove_if_there;
-use crate::version::Version;
 
 /// Bytes of one piece of a file.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
@@ -180,8 +180,9 @@ impl Drop for Receiver {
 
 #[cfg(test)]
 mod tests {
+    use millrace_metadata::record::Applied;
+
     use super::*;
-    use crate::record::Applied;
     use crate::store::snapshot::manifest::{FileEntry, encode};
     use crate::tests::every_field::{ANY_VERSION, codecs};
 

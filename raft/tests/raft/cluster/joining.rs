@@ -137,7 +137,7 @@ async fn an_entry_leaves_the_disk_of_a_quiet_member() {
     quick.erase_interval = Duration::ZERO;
 
     let meta = start(&wire, slow).await;
-    let command = millrace_raft::command::RegisterNode {
+    let command = millrace_metadata::command::RegisterNode {
         node: NodeId(9),
         incarnation: millrace_api::id::Incarnation(1),
         // Refused for its length, so only the log has it.

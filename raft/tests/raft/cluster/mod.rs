@@ -11,12 +11,12 @@ use async_trait::async_trait;
 use futures::{FutureExt, StreamExt};
 use millrace_api::id::{BasinId, NodeId};
 use millrace_api::name::BasinName;
-use millrace_raft::command::{CreateBasin, CreateMode, PurgeBasin, SetVersion};
+use millrace_metadata::command::{CreateBasin, CreateMode, PurgeBasin, SetVersion};
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::{VERSION_MAX, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Fresh, Meta, MetaOptions, Role, Timing};
 use millrace_raft::network::{Call, Peer, Pieces, Transport, TransportError};
-use millrace_raft::refused::Refused;
-use millrace_raft::version::{VERSION_MAX, Version};
 use millrace_testkit::wait::eventually;
 use parking_lot::Mutex;
 

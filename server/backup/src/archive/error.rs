@@ -3,7 +3,8 @@
 use millrace_api::id::NodeId;
 use millrace_api::json::Rfc3339;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::error::{MetaError, StoreError as StateError};
+use millrace_metadata::error::StoreError as StateError;
+use millrace_raft::error::MetaError;
 use millrace_wal::StoreError;
 use millrace_wal::zone::PreflightError;
 

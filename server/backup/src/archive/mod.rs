@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
 use millrace_api::id::NodeId;
+use millrace_metadata::version::Version;
 use millrace_raft::group::Blocking;
-use millrace_raft::version::Version;
 use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
 
 pub use self::draft::{Draft, StoredRows};

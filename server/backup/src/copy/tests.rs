@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use millrace_raft::command::{DropSegments, ForgetObjects};
+use millrace_metadata::command::{DropSegments, ForgetObjects};
 use millrace_server_base::env::Env;
 use millrace_server_stores::fixture::{Fixture, STREAM};
 use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};

@@ -10,7 +10,7 @@
 //! Later formats keep this envelope, so that a newer file can be told from a damaged one.
 
 use bytes::Bytes;
-use millrace_raft::version::Version;
+use millrace_metadata::version::Version;
 use prost::Message;
 use sha2::{Digest, Sha256};
 

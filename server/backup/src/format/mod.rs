@@ -24,7 +24,7 @@ use std::ops::RangeInclusive;
 
 use millrace_api::id::NodeId;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
-use millrace_raft::version::Version;
+use millrace_metadata::version::Version;
 
 pub use self::codec::{Content, FormatError};
 pub use self::cut::Cutter;

@@ -79,8 +79,8 @@ pub enum RecoverError {
     Meta(#[from] MetaError),
 }
 
-impl From<millrace_raft::error::StoreError> for RecoverError {
-    fn from(error: millrace_raft::error::StoreError) -> Self {
+impl From<millrace_metadata::error::StoreError> for RecoverError {
+    fn from(error: millrace_metadata::error::StoreError) -> Self {
         Self::Meta(error.into())
     }
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::record::Members;
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot};
 use millrace_raft::grpc::GrpcTransport;
 use millrace_raft::identity::{Fenced, Identity, Introduction};
 use millrace_raft::network::Transport;
 use millrace_raft::offline::Survivor;
-use millrace_raft::record::Members;
 use millrace_server_base::config::ClusterConfig;
 use millrace_server_base::env::Env;
 use millrace_server_cluster::{Connector, read_tls};
@@ -110,9 +110,10 @@ fn judge(
 #[cfg(test)]
 mod tests {
     use millrace_api::id::Incarnation;
-    use millrace_raft::identity::{ClusterId, DirectoryId, Known, Member};
-    use millrace_raft::record::MemberNode;
-    use millrace_raft::version::Release;
+    use millrace_metadata::id::{ClusterId, DirectoryId};
+    use millrace_metadata::record::MemberNode;
+    use millrace_metadata::version::Release;
+    use millrace_raft::identity::{Known, Member};
 
     use super::*;
 

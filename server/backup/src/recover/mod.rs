@@ -34,9 +34,9 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
-use millrace_raft::identity::{ClusterId, DirectoryId};
+use millrace_metadata::id::{ClusterId, DirectoryId};
+use millrace_metadata::query::is_transient;
 use millrace_raft::offline::{Founder, Survivor};
-use millrace_raft::query::is_transient;
 use millrace_wal::Claim;
 use millrace_wal::claim::CLAIMS_PREFIX;
 use tokio::time::sleep;

@@ -13,17 +13,17 @@ use millrace_api::id::StreamId;
 use millrace_api::json::Rfc3339;
 use millrace_api::name::BasinName;
 use millrace_api::segment::{SegmentObjectId, SegmentRow};
-use millrace_raft::command::PackChain;
-use millrace_raft::error::StoreError;
-use millrace_raft::offline::Draft as Rows;
-use millrace_raft::query::{BasinRecord, ChainLink, ManifestRecord, StreamEntry, StreamRecord};
-use millrace_raft::record::Security;
-use millrace_raft::record::segment::{ChainRow, SegmentObjectRow};
-use millrace_raft::state::table::{
+use millrace_metadata::command::PackChain;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{BasinRecord, ChainLink, ManifestRecord, StreamEntry, StreamRecord};
+use millrace_metadata::record::Security;
+use millrace_metadata::record::segment::{ChainRow, SegmentObjectRow};
+use millrace_metadata::state::table::{
     AppliedTable, BasinIds, Basins, Channels, ReadTable, SecurityTable, SegmentObjects, Segments,
     StreamCounts, StreamNames, StreamProducers, Streams, Table, TrimmedStreams, VersionTable,
 };
-use millrace_raft::state::txn::Txn;
+use millrace_metadata::state::txn::Txn;
+use millrace_raft::offline::Draft as Rows;
 use millrace_server_segments::manifest;
 use millrace_wal::segment::{Run, SegmentFooter, SegmentSuffix};
 use millrace_wal::{FormatError, Frame, Payload, SegmentObjectBuilder};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::state::table::{ReadTable, SegmentObjects, Table};
+use millrace_metadata::state::table::{ReadTable, SegmentObjects, Table};
 use millrace_wal::Payload;
 use millrace_wal::segment::Manifest as ChainIndex;
 use tokio::sync::Semaphore;

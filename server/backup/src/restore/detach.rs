@@ -13,17 +13,17 @@
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, Epoch, FlushSeq};
-use millrace_raft::error::StoreError;
-use millrace_raft::offline::Draft as Rows;
-use millrace_raft::record::{ChannelPhase, ChannelRow, Slot, StreamRecord};
-use millrace_raft::state::keys::{Family, key_after};
-use millrace_raft::state::kv::Read;
-use millrace_raft::state::table::{
+use millrace_metadata::error::StoreError;
+use millrace_metadata::record::{ChannelPhase, ChannelRow, Slot, StreamRecord};
+use millrace_metadata::state::keys::{Family, key_after};
+use millrace_metadata::state::kv::Read;
+use millrace_metadata::state::table::{
     self, AccessTokenIds, AccessTokens, BasinHolders, CellTable, Channels, ExpiringTokens, IssuedTokens,
     ReadTable, RootSecrets, SegmentObjects, StoredUsage, StreamCounts, Streams, Table, TokenHoldings, Usage,
     Zones,
 };
-use millrace_raft::state::txn::{Changes, Txn};
+use millrace_metadata::state::txn::{Changes, Txn};
+use millrace_raft::offline::Draft as Rows;
 use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_stores::standard::NO_STORE;
 use tokio::task::yield_now;

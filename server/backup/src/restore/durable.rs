@@ -4,12 +4,12 @@
 //! that this changes.
 
 use millrace_api::bug::{Bug, planted};
-use millrace_raft::apply::rewrite;
-use millrace_raft::error::StoreError;
+use millrace_metadata::apply::rewrite;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::StreamRecord;
+use millrace_metadata::state::table::{ReadTable, StreamProducers};
+use millrace_metadata::state::txn::Txn;
 use millrace_raft::offline::Draft as Rows;
-use millrace_raft::query::StreamRecord;
-use millrace_raft::state::table::{ReadTable, StreamProducers};
-use millrace_raft::state::txn::Txn;
 use millrace_server_base::env::Env;
 
 /// Streams that are changed at a time.

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use millrace_api::json::Rfc3339;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::error::{MetaError, StoreError as StateError};
+use millrace_metadata::error::StoreError as StateError;
+use millrace_raft::error::MetaError;
 use millrace_server_stores::disk::OBJECT_BYTES_MAX;
 
 use crate::archive::ArchiveError;

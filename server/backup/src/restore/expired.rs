@@ -1,8 +1,9 @@
 //! Finds the streams that lose records to retention as soon as the new cell runs.
 
 use millrace_api::config::RetentionPolicy;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{StateReader, StreamRecord};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::StreamRecord;
+use millrace_raft::reader::StateReader;
 
 /// Streams that are read at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };

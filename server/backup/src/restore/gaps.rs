@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::query::{ChainLink, StreamRecord};
+use millrace_metadata::query::{ChainLink, StreamRecord};
 
 use super::{RestoreError, basin};
 use crate::recover::{StreamLabel, label};

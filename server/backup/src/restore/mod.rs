@@ -21,8 +21,8 @@ mod tests;
 use std::path::Path;
 
 use millrace_api::name::{BasinName, StreamName};
+use millrace_metadata::record::Security;
 use millrace_raft::offline::Draft as Rows;
-use millrace_raft::record::Security;
 use millrace_server_maintenance::verify::Promise;
 use millrace_server_stores::disk::OBJECT_BYTES_MAX;
 use parking_lot::Mutex;

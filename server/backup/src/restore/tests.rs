@@ -8,11 +8,11 @@ use millrace_api::durable::Expiry;
 use millrace_api::id::{BasinId, ChunkSeq, Epoch, NodeId, StreamId};
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, DeleteStream, FinishFork,
     FlushedObject, FlushedRecords, FlushedRun, FlushedStream, PurgeStream,
 };
-use millrace_raft::query::{ChannelPhase, Fencing, Slot};
+use millrace_metadata::query::{ChannelPhase, Fencing, Slot};
 use millrace_server_maintenance::verify::verify_segments;
 use millrace_server_stores::fixture::{CHANNEL, Fixture, STREAM, batch, forgotten, produced};
 use millrace_wal::segment::{Manifest as ChainIndex, SegmentFooter};

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
-use millrace_raft::command::Quota;
+use millrace_metadata::command::Quota;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -1,7 +1,7 @@
 //! How often each limit has refused a request.
 
+use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
-use millrace_raft::refused::Refused;
 
 use super::meter::Rate;
 use super::{Limits, Shared};

@@ -6,8 +6,8 @@ use bytesize::ByteSize;
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{Holder, StreamRecord, View};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{Holder, StreamRecord, View};
 
 use super::named::{Name, Named, ReadOff};
 use super::rules::Kind;

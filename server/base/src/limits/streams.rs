@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_api::name::BasinName;
-use millrace_raft::error::StoreError;
-use millrace_raft::refused::Refused;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::refused::Refused;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@ use millrace_api::command::Command;
 use millrace_api::id::{BasinId, NodeId, StreamId};
 use millrace_api::name::FencingToken;
 use millrace_api::proto;
-use millrace_raft::command::{CreateBasin, CreateMode, CreateStream};
+use millrace_metadata::command::{CreateBasin, CreateMode, CreateStream};
 use millrace_raft::group::MetaOptions;
 
 use super::storage::lone_trim;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
 use tokio::time::{sleep, timeout};
 
 use super::ballast::{self, BALLAST_BYTES, RELEASE_BELOW};

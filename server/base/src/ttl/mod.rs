@@ -17,11 +17,12 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
-use millrace_raft::command::{ExpireStream, RenewStream};
-use millrace_raft::error::{MetaError, StoreError};
+use millrace_metadata::command::{ExpireStream, RenewStream};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{StreamRecord, ttl_slack_ms};
+use millrace_metadata::record::{Period, Uptime};
+use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::{StreamRecord, ttl_slack_ms};
-use millrace_raft::record::{Period, Uptime};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

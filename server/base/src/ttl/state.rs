@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
-use millrace_raft::record::{Period, Uptime};
+use millrace_metadata::record::{Period, Uptime};
 
 /// After a longer pause between ticks, requests may be waiting unread in sockets.
 pub const STALL_MAX: Duration = Duration::from_secs(1);

@@ -6,11 +6,12 @@ use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, stream};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
-use millrace_raft::command::{BULK_STREAMS_MAX, RenewStream, RenewStreams, SetUptime};
-use millrace_raft::error::{MetaError, StoreError};
+use millrace_metadata::command::{BULK_STREAMS_MAX, RenewStream, RenewStreams, SetUptime};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
+use millrace_raft::error::MetaError;
 use millrace_raft::group::Role;
-use millrace_raft::refused::Refused;
-use millrace_raft::version::Feature;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -1,7 +1,7 @@
 //! What is counted, and under which number it is stored.
 
 use millrace_api::config::StorageClass;
-use millrace_raft::command::Outcome;
+use millrace_metadata::command::Outcome;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)*) => {

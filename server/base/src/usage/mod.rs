@@ -26,8 +26,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use millrace_api::config::StorageClass;
 use millrace_api::id::BasinId;
 use millrace_api::name::BasinName;
+use millrace_metadata::query::Counts;
 use millrace_raft::group::Meta;
-use millrace_raft::query::Counts;
 use parking_lot::Mutex;
 
 use self::counter::Counter;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_api::name::BasinName;
-use millrace_raft::command::RecordUsage;
+use millrace_metadata::command::RecordUsage;
+use millrace_metadata::query::{Counts, Holder};
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::{Counts, Holder};
-use millrace_raft::version::Feature;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -186,7 +186,7 @@ mod tests {
 
     use millrace_api::config::{BasinConfig, StorageClass};
     use millrace_api::id::BasinId;
-    use millrace_raft::command::{CreateBasin, CreateMode, SetVersion};
+    use millrace_metadata::command::{CreateBasin, CreateMode, SetVersion};
     use millrace_raft::group::MetaOptions;
 
     use super::*;

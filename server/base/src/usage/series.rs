@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use millrace_api::json::{Accumulation, Gauge, Interval, Metric, Point, Unit};
-use millrace_raft::query::{Readings, Span, UsageRow};
+use millrace_metadata::query::{Readings, Span, UsageRow};
 
 use super::counter::Counter;
 
@@ -121,7 +121,7 @@ pub fn stored(readings: &Readings, period: Period, interval: Interval, now_minut
 
 #[cfg(test)]
 mod tests {
-    use millrace_raft::query::Reading;
+    use millrace_metadata::query::Reading;
 
     use super::*;
 

@@ -37,7 +37,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{Incarnation, NodeId};
-use millrace_raft::error::StoreError as DirectoryError;
+use millrace_metadata::error::StoreError as DirectoryError;
 use millrace_raft::identity::Fenced;
 use millrace_raft::store::incarnations::Incarnations;
 use millrace_wal::{Claim, Payload, ReadRange, StoreError, Wal, ZoneStore, with_timeout};

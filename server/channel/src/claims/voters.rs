@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Feature;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

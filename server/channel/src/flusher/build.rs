@@ -9,8 +9,8 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::command::{FlushedRecords, FlushedRun, FlushedStream};
-use millrace_raft::query::Fencing;
+use millrace_metadata::command::{FlushedRecords, FlushedRun, FlushedStream};
+use millrace_metadata::query::Fencing;
 use millrace_wal::Frame;
 use millrace_wal::segment::{Run, SegmentObject, SegmentObjectBuilder};
 

@@ -264,7 +264,7 @@ mod tests {
     use bytes::{BufMut, BytesMut};
     use millrace_api::id::{ChunkSeq, Epoch, StreamletId, WriterId, ZoneGen};
     use millrace_api::position::StreamPosition;
-    use millrace_raft::query::Fencing;
+    use millrace_metadata::query::Fencing;
     use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
     use millrace_wal::{FrameFlags, FrameHeader, FrameWriter, MemoryStore, Wal, WalOptions, Zone, ZoneStore};
 
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn full_tables_of_producers_are_spread_over_commits() {
-        use millrace_raft::query::{PRODUCERS_MAX, ProducerEntry, Producers};
+        use millrace_metadata::query::{PRODUCERS_MAX, ProducerEntry, Producers};
         let entry = ProducerEntry {
             key: u128::MAX,
             epoch: 1 << 52,

@@ -21,10 +21,10 @@ use std::time::Duration;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_api::position::SeqNum;
-use millrace_raft::command::MoveStream;
+use millrace_metadata::command::MoveStream;
+use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::refused::Refused;
 use tokio::time::Instant;
 
 use crate::message::{Append, Refusal, Request};

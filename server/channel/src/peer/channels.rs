@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, NodeId, StreamId};
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_server_base::metrics::{Registry, Samples};
 use millrace_wal::EpochProgress;

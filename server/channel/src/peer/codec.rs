@@ -11,7 +11,7 @@ use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId, Writer
 use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
 use millrace_api::read::Seek;
-use millrace_raft::query::{Fencing, Producers};
+use millrace_metadata::query::{Fencing, Producers};
 use millrace_server_base::rpc::messages::Malformed;
 use millrace_server_base::traces::{Span, Trace, Tracer};
 use millrace_wal::Frame;

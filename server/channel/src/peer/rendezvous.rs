@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, StreamId};
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::query::ChannelRecord;
 
 /// Metered bytes a second that any channel carries with ease.
 const EASY_LOAD: u64 = 4 << 20;
@@ -64,7 +64,7 @@ fn is_overloaded(here: u64, there: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::{ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId};
-    use millrace_raft::query::{ChannelPhase, Owner, Slot};
+    use millrace_metadata::query::{ChannelPhase, Owner, Slot};
 
     use super::*;
 

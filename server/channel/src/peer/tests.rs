@@ -7,7 +7,7 @@ use millrace_api::id::{ChannelId, StreamId, StreamletId, WriterId};
 use millrace_api::position::StreamPosition;
 use millrace_api::proto::AppendInput;
 use millrace_api::read::Seek;
-use millrace_raft::query::Producers;
+use millrace_metadata::query::Producers;
 use millrace_server_base::rpc::framing::HEAD_LEN;
 use millrace_server_base::rpc::messages::Malformed;
 use millrace_server_base::traces::Made;

@@ -2,7 +2,7 @@
 
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
-use millrace_raft::query::{Fencing, Producers};
+use millrace_metadata::query::{Fencing, Producers};
 use tokio::sync::oneshot;
 
 use crate::message::Refusal;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, Epoch, StreamId, StreamletId};
-use millrace_raft::command::{CompleteMove, WithdrawOffer};
-use millrace_raft::refused::Refused;
+use millrace_metadata::command::{CompleteMove, WithdrawOffer};
+use millrace_metadata::refused::Refused;
 use tokio::time::Instant;
 
 use super::cut::Cut;

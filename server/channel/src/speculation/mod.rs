@@ -25,10 +25,10 @@ mod new_owner;
 mod old_owner;
 
 use millrace_api::id::ChannelId;
-use millrace_raft::command::Proposal;
+use millrace_metadata::command::Proposal;
+use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::refused::Refused;
 
 pub use self::new_owner::Verdict;
 use super::handle::ChannelHandle;

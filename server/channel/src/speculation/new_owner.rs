@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{StreamId, StreamletId};
-use millrace_raft::command::WithdrawOffer;
-use millrace_raft::error::StoreError;
+use millrace_metadata::command::WithdrawOffer;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{Offer, StreamRecord};
+use millrace_metadata::refused::Refused;
 use millrace_raft::group::Meta;
-use millrace_raft::query::{Offer, StreamRecord};
-use millrace_raft::refused::Refused;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
-use millrace_raft::command::{OfferStream, WithdrawOffer};
+use millrace_metadata::command::{OfferStream, WithdrawOffer};
 use millrace_raft::group::Meta;
 use tokio::time::{Instant, timeout};
 

@@ -6,7 +6,7 @@
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, StreamId};
-use millrace_raft::command::MOVED_FRAMES_BYTES_MAX;
+use millrace_metadata::command::MOVED_FRAMES_BYTES_MAX;
 use millrace_wal::{FRAME_HEADER_LEN, Frame};
 use tokio::time::Instant;
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{ClusterError, Connector, accepted, listen};
+use millrace_metadata::id::{ClusterId, DirectoryId};
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot};
 use millrace_raft::grpc::{self, GrpcTransport, Tls};
-use millrace_raft::identity::{ClusterId, DirectoryId, Identity};
+use millrace_raft::identity::Identity;
 use millrace_server_base::config::{ClusterConfig, ExpressConfig};
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;

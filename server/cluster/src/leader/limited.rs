@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Feature;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
 use millrace_server_base::rpc::messages::MESSAGE_MAX;

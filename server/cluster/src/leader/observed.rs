@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, Epoch, NodeId};
-use millrace_raft::query::NodeRecord;
+use millrace_metadata::query::NodeRecord;
 use millrace_server_channel::peer::pb;
 use tokio::time::Instant;
 

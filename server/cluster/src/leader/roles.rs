@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
-use millrace_raft::command::{ForgetFrontend, ForgetWorker};
+use millrace_metadata::command::{ForgetFrontend, ForgetWorker};
+use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
-use millrace_raft::version::Feature;
 use tokio::time::Instant;
 
 use super::{Control, Term, is_member};

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use millrace_raft::query::NodeRecord;
+use millrace_metadata::query::NodeRecord;
 use millrace_server_base::metrics::Registry;
 use millrace_server_channel::peer::pb;
 use tokio::time::Instant;

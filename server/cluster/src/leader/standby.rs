@@ -2,7 +2,7 @@
 //! one at a time, when every channel is served and the others have room.
 
 use millrace_api::id::{ChannelId, NodeId};
-use millrace_raft::query::{ChannelRecord, NodeRecord};
+use millrace_metadata::query::{ChannelRecord, NodeRecord};
 
 use super::Term;
 use super::placement::{Candidate, Placement};
@@ -83,7 +83,7 @@ pub(super) fn set_aside(
 #[cfg(test)]
 mod tests {
     use millrace_api::id::Incarnation;
-    use millrace_raft::query::Duties;
+    use millrace_metadata::query::Duties;
 
     use super::*;
 

@@ -4,9 +4,9 @@ use bytesize::ByteSize;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::ChannelId;
-use millrace_raft::command::{CloseChannel, Command, CreateChannel, ReopenChannel};
+use millrace_metadata::command::{CloseChannel, Command, CreateChannel, ReopenChannel};
+use millrace_metadata::query::{ChannelPhase, ChannelRecord, NodeRecord};
 use millrace_raft::error::MetaError;
-use millrace_raft::query::{ChannelPhase, ChannelRecord, NodeRecord};
 use millrace_server_stores::class_is_there;
 
 use super::{CLASSES, Control};
@@ -134,7 +134,7 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::{ChunkSeq, Epoch, FlushSeq};
-    use millrace_raft::query::Slot;
+    use millrace_metadata::query::Slot;
 
     use super::*;
 

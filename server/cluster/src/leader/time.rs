@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
+use millrace_metadata::query::NodeRecord;
 use millrace_raft::group::Meta;
-use millrace_raft::query::NodeRecord;
 use millrace_server_base::clock::MedianClock;
 use millrace_server_channel::peer::pb;
 use tokio::time::Instant;

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
-use millrace_raft::command::{ReleaseChannels, ReleasedChannel};
+use millrace_metadata::command::{ReleaseChannels, ReleasedChannel};
+use millrace_metadata::query::ChannelRecord;
+use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
-use millrace_raft::refused::Refused;
 use millrace_server_base::deadline::sleep_until;
 use millrace_server_base::env::Env;
 use millrace_server_base::traces::{Traced, WORK};

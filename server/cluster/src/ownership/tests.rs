@@ -5,7 +5,7 @@ use std::time::Duration;
 use millrace_api::config::StorageClass;
 use millrace_api::id::ChannelId;
 use millrace_api::id::{Incarnation, NodeId, ZoneGen};
-use millrace_raft::command::{AssignChannel, CreateChannel, RegisterNode, RegisterZone};
+use millrace_metadata::command::{AssignChannel, CreateChannel, RegisterNode, RegisterZone};
 use millrace_raft::group::Meta;
 use millrace_raft::group::MetaOptions;
 use millrace_server_base::clock::CellClock;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, ZoneGen};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     ActivateChannel, AssignChannel, CommitFlush, CreateChannel, RegisterNode, SealEpoch,
 };
+use millrace_metadata::query::Slot;
 use millrace_raft::group::{Meta, MetaOptions};
-use millrace_raft::query::Slot;
 use millrace_server_base::config::ExpressZone;
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;

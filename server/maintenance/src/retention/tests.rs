@@ -4,13 +4,13 @@ use millrace_api::access::{Expiry, Scope};
 use millrace_api::config::StreamConfig;
 use millrace_api::durable;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     CreateDurableStream, CreateMode, CreateStream, DeactivateStream, ExpireStream, FlushedRecords,
     IssueToken, RenewStream, SetVersion,
 };
-use millrace_raft::query::{AccessTokenRecord, DurableSettings};
-use millrace_raft::record::Period;
-use millrace_raft::version::Version;
+use millrace_metadata::query::{AccessTokenRecord, DurableSettings};
+use millrace_metadata::record::Period;
+use millrace_metadata::version::Version;
 use millrace_server_base::clock::MedianClock;
 use millrace_server_base::env::Env;
 use millrace_server_stores::fixture::{Fixture, NODE, STREAM};

@@ -9,8 +9,8 @@ use std::fmt;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::ChannelId;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChannelRecord, View};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChannelRecord, View};
 use millrace_wal::ChunkId;
 
 /// The finding about an object that is not simply in use, or about to be.

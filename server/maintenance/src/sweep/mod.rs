@@ -167,13 +167,13 @@ impl Sweep {
                     };
                     Ok((key, said))
                 });
-                let judged = judged.collect::<Result<Vec<_>, millrace_raft::error::StoreError>>()?;
+                let judged = judged.collect::<Result<Vec<_>, millrace_metadata::error::StoreError>>()?;
                 let suspect = |(_, by_key): &(String, ByKey)| match by_key {
                     ByKey::UnlessPacked(id, _) => Some(*id),
                     _ => None,
                 };
                 let suspects = Suspects::find(view, judged.iter().filter_map(suspect).collect())?;
-                Ok::<_, millrace_raft::error::StoreError>((judged, suspects))
+                Ok::<_, millrace_metadata::error::StoreError>((judged, suspects))
             })
             .map_err(MetaError::from)?;
         let store = self.cell.store(area)?;

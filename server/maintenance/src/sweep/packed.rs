@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::query::{ManifestNames, View};
+use millrace_metadata::query::{ManifestNames, View};
 use millrace_server_segments::checked::read_checked;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{FormatError, ReadRange, StoreError, ZoneStore};
@@ -34,7 +34,7 @@ impl Suspects {
     pub fn find(
         view: View<'_>,
         ids: BTreeSet<SegmentObjectId>,
-    ) -> Result<Self, millrace_raft::error::StoreError> {
+    ) -> Result<Self, millrace_metadata::error::StoreError> {
         let mut indexes = Vec::new();
         let mut after = None;
         while !ids.is_empty() {

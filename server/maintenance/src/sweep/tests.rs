@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{DeactivateStream, RetireChannel};
+use millrace_metadata::command::{DeactivateStream, RetireChannel};
 use millrace_server_stores::fixture::{CHANNEL, Fixture, STREAM, chunk_key};
 use millrace_wal::{MemoryStore, Payload};
 use tokio::sync::mpsc;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use millrace_raft::command::PackChain;
-use millrace_raft::query::{ChainLink, ManifestRecord, PackedSegment};
+use millrace_metadata::command::PackChain;
+use millrace_metadata::query::{ChainLink, ManifestRecord, PackedSegment};
 use millrace_server_segments::manifest;
 use millrace_server_stores::cell::ObjectPath;
 use millrace_wal::ReadRange;

@@ -2,7 +2,7 @@
 //! damaged seal still works. An unreadable marker or newest claim also keeps out the processes that may go on.
 
 use millrace_api::id::{ChunkSeq, Epoch};
-use millrace_raft::query::{EpochState, NodeRecord};
+use millrace_metadata::query::{EpochState, NodeRecord};
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{ChunkId, Claim, Marker, ReadRange, StoreError, Zone, read_marker};

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Blocking;
-use millrace_raft::query::StateReader;
+use millrace_raft::reader::StateReader;
 use millrace_server_stores::cell::{Cell, ObjectPath};
 use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::mpsc;
@@ -130,8 +130,8 @@ pub enum VerifyError {
     Stopped,
 }
 
-impl From<millrace_raft::error::StoreError> for VerifyError {
-    fn from(error: millrace_raft::error::StoreError) -> Self {
+impl From<millrace_metadata::error::StoreError> for VerifyError {
+    fn from(error: millrace_metadata::error::StoreError) -> Self {
         Self::Meta(error.into())
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::stream::{self, Stream, TryStreamExt};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
-use millrace_raft::error::StoreError as StateError;
-use millrace_raft::query::{ChainLink, SegmentObjectRecord, View};
+use millrace_metadata::error::StoreError as StateError;
+use millrace_metadata::query::{ChainLink, SegmentObjectRecord, View};
 use millrace_wal::segment::{Run, SegmentFooter};
 use tokio::sync::Semaphore;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_raft::group::Blocking;
-use millrace_raft::query::StateReader;
+use millrace_raft::reader::StateReader;
 use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::{ReadRange, StoreError, ZoneStore};

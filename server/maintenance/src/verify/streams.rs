@@ -2,8 +2,9 @@
 
 use millrace_api::id::StreamId;
 use millrace_api::position::{SeqNum, Timestamp};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChainLink, ManifestRecord, StateReader, StreamRecord};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChainLink, ManifestRecord, StreamRecord};
+use millrace_raft::reader::StateReader;
 
 use super::chains;
 use super::source::Source;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::query::ChannelRecord;
 use millrace_server_channel::wals::NoWal;
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::format::{CHUNK_LEN_MAX, decode_chunk};

@@ -1,9 +1,9 @@
 //! The node's side of `millrace cluster check`.
 
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::store::sums::Sum;
-use millrace_raft::version::Feature;
 
 use super::pb;
 

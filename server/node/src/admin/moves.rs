@@ -2,8 +2,8 @@
 
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::StateReader;
+use millrace_metadata::error::StoreError;
+use millrace_raft::reader::StateReader;
 use millrace_server_channel::message::Refusal;
 use millrace_server_cluster::leader::balance::{Change, Entry, Outcome};
 use tonic::Status;

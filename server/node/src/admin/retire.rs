@@ -1,10 +1,10 @@
 //! An operator retires a channel, or reopens one.
 
 use millrace_api::id::ChannelId;
-use millrace_raft::command::ReopenChannel;
+use millrace_metadata::command::ReopenChannel;
+use millrace_metadata::query::ChannelRecord;
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
-use millrace_raft::version::Feature;
 use millrace_server_cluster::leader::balance::Change;
 use millrace_server_cluster::leader::supply::RetireError;
 use serde_json::json;

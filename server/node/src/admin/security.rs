@@ -1,7 +1,7 @@
 //! Security settings in the messages of the admin service.
 
 use millrace_api::name::{BasinName, InvalidName};
-use millrace_raft::record::Security;
+use millrace_metadata::record::Security;
 
 use super::pb;
 

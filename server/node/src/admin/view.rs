@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, NodeId};
+use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_raft::group::{Asked, Upgrade};
 use millrace_raft::identity::Member;
-use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_server_channel::peer::pb::Condition;
 use millrace_server_cluster::leader::observed::ObservedNode;
 

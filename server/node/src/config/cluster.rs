@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::id::NodeId;
+use millrace_metadata::query::FRONTENDS_FROM;
 use millrace_raft::group::Timing;
 use millrace_raft::identity::PeerAddress;
-use millrace_raft::query::FRONTENDS_FROM;
 
 use super::{BalanceConfig, ClusterConfig, ConfigError, LeaseTiming, Role, Settings, TlsFiles};
 

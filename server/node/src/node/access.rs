@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
-use millrace_raft::version::{Feature, Version};
 use millrace_server_base::patience::retry;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::auth::root::{self, RootTokenError};

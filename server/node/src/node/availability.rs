@@ -1,8 +1,8 @@
 //! Whether clients can use their streams. Time in which they cannot does not count toward a TTL.
 
 use millrace_api::config::StorageClass;
+use millrace_metadata::query::ChannelRecord;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 

@@ -10,9 +10,9 @@
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
-use millrace_raft::version::Feature;
 use millrace_server_base::env::Env;
 use millrace_server_cluster::removal;
 use tokio::task::JoinSet;

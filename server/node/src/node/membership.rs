@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use millrace_api::id::NodeId;
+use millrace_metadata::record::Security;
 use millrace_raft::group::{MemberSlot, Meta, MetaOptions};
 use millrace_raft::grpc;
-use millrace_raft::record::Security;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::space::Space;

@@ -30,9 +30,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millrace_api::id::ChannelId;
+use millrace_metadata::version::TooNew;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::version::TooNew;
 use millrace_server_backup::Backups;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::name::BasinName;
+use millrace_metadata::record::Security;
 use millrace_raft::error::MetaError;
-use millrace_raft::record::Security;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_service::audit::Audit;

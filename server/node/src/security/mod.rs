@@ -20,11 +20,11 @@ mod follow;
 mod peers;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_raft::command::RaiseSecurity;
+use millrace_metadata::command::RaiseSecurity;
+use millrace_metadata::record::Security;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::record::Security;
-use millrace_raft::version::Feature;
 
 pub use self::follow::Follower;
 use millrace_server_base::env::Env;

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use millrace_metadata::record::Security;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::record::Security;
-use millrace_raft::version::Feature;
 use millrace_server_base::env::Env;
 use tokio::time::sleep;
 

@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::query::SegmentRecord;
+use millrace_metadata::query::SegmentRecord;
 use tokio::task::yield_now;
 
 use super::choose::JOINED_RUNS_MAX;

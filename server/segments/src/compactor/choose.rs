@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::FLUSH_STREAMS_MAX;
-use millrace_raft::query::SegmentObjectRecord;
+use millrace_metadata::command::FLUSH_STREAMS_MAX;
+use millrace_metadata::query::SegmentObjectRecord;
 use millrace_wal::segment::{SEGMENT_HEADER_LEN, SegmentFooter};
 
 /// Objects with more live bytes are never small: joining them would save little. Such an object with records of many

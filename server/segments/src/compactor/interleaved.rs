@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use millrace_api::id::StreamId;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::query::SegmentObjectRecord;
+use millrace_metadata::query::SegmentObjectRecord;
 
 use super::choose::{JOINED_RUNS_MAX, MERGED_MAX, MERGED_MIN, MERGED_RUNS_MAX, may_be_taken};
 

@@ -8,7 +8,7 @@ use millrace_api::config::RetentionPolicy;
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::query::{ChainLink, SegmentRecord};
+use millrace_metadata::query::{ChainLink, SegmentRecord};
 use millrace_wal::segment::{SegmentFooter, SegmentSuffix};
 use millrace_wal::{FormatError, Frame, ReadRange};
 

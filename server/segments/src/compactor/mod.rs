@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{CommitMerge, FlushedObject, MergedRun};
+use millrace_metadata::command::{CommitMerge, FlushedObject, MergedRun};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
@@ -96,8 +96,8 @@ pub enum MergeError {
     NoRoom(u64),
 }
 
-impl From<millrace_raft::error::StoreError> for MergeError {
-    fn from(error: millrace_raft::error::StoreError) -> Self {
+impl From<millrace_metadata::error::StoreError> for MergeError {
+    fn from(error: millrace_metadata::error::StoreError) -> Self {
         Self::Meta(error.into())
     }
 }
@@ -260,7 +260,7 @@ fn merged(group: &Group, part: u32, run: &Run) -> MergedRun {
 mod tests {
     use millrace_api::id::{StreamId, StreamletId, WriterId};
     use millrace_api::segment::{RunPlace, SegmentOrigin};
-    use millrace_raft::query::{SegmentRecord, SegmentRow};
+    use millrace_metadata::query::{SegmentRecord, SegmentRow};
     use millrace_wal::{Frame, FrameFlags, FrameHeader, FrameKind, FrameWriter};
 
     use super::*;

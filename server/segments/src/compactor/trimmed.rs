@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChainLink, SegmentRecord, StateReader, StreamRecord};
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChainLink, SegmentRecord, StreamRecord};
+use millrace_raft::reader::StateReader;
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_wal::segment::RunIndex;
 use millrace_wal::{FormatError, ReadRange};
@@ -169,7 +170,7 @@ impl Compactor {
 mod tests {
     use millrace_api::id::{ChannelId, Epoch, FlushSeq};
     use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
-    use millrace_raft::query::SegmentRow;
+    use millrace_metadata::query::SegmentRow;
 
     use super::*;
 

@@ -6,8 +6,8 @@ use millrace_api::access::{Expiry, Operation, Scope};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_api::position::SeqNum;
-use millrace_raft::command::Outcome;
-use millrace_raft::query::AccessTokenRecord;
+use millrace_metadata::command::Outcome;
+use millrace_metadata::query::AccessTokenRecord;
 use serde::{Serialize, Serializer};
 
 /// Who sent a request, as far as that is known. Empty for what nobody asked for.

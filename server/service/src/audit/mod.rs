@@ -27,7 +27,7 @@ use millrace_api::command::Command;
 use millrace_api::id::NodeId;
 use millrace_api::json::Rfc3339;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::Proposal;
+use millrace_metadata::command::Proposal;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;

@@ -2,9 +2,9 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_api::proto::AppendInput;
-use millrace_raft::command::SetVersion;
+use millrace_metadata::command::SetVersion;
+use millrace_metadata::version::VERSION_MAX;
 use millrace_raft::group::MetaOptions;
-use millrace_raft::version::VERSION_MAX;
 use millrace_server_base::clock::CellClock;
 use millrace_server_channel::message::Refusal;
 use serde_json::{Value, json};

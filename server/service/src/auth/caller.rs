@@ -12,7 +12,7 @@ use millrace_api::command::Command;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, StreamName};
-use millrace_raft::query::{AccessTokenRecord, Issuer};
+use millrace_metadata::query::{AccessTokenRecord, Issuer};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Client;
 

@@ -16,7 +16,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
-use millrace_raft::query::AccessTokenRecord;
+use millrace_metadata::query::AccessTokenRecord;
 use millrace_server_base::error::ServiceError;
 use ring::hmac;
 use subtle::ConstantTimeEq;

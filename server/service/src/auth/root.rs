@@ -15,10 +15,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use millrace_api::access::Scope;
 use millrace_api::name::AccessTokenId;
-use millrace_raft::command::InstallRootToken;
+use millrace_metadata::command::InstallRootToken;
+use millrace_metadata::query::AccessTokenRecord;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::AccessTokenRecord;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::retry;
 use millrace_server_base::text_file;
@@ -192,9 +192,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use millrace_api::id::NodeId;
-    use millrace_raft::command::{RevokeToken, SetVersion};
+    use millrace_metadata::command::{RevokeToken, SetVersion};
+    use millrace_metadata::version::VERSION_MAX;
     use millrace_raft::group::MetaOptions;
-    use millrace_raft::version::VERSION_MAX;
 
     use super::*;
 

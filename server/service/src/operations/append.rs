@@ -7,7 +7,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::durable::require_json;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::version::Feature;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::traces::Span;
 use millrace_server_channel::admission::{Admission, Holder};

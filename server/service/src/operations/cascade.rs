@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::AccessTokenId;
-use millrace_raft::command::{RevokeTokenTree, TokensRevoked};
-use millrace_raft::query::{AccessTokenRecord, Issuer};
+use millrace_metadata::command::{RevokeTokenTree, TokensRevoked};
+use millrace_metadata::query::{AccessTokenRecord, Issuer};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 
@@ -152,9 +152,9 @@ mod tests {
     use futures::future::try_join_all;
     use millrace_api::id::NodeId;
     use millrace_api::name::LocationName;
-    use millrace_raft::command::{IssueToken, SetVersion};
+    use millrace_metadata::command::{IssueToken, SetVersion};
+    use millrace_metadata::version::VERSION_MAX;
     use millrace_raft::group::{Meta, MetaOptions};
-    use millrace_raft::version::VERSION_MAX;
     use millrace_server_segments::cache::PageCache;
     use millrace_wal::MemoryStore;
 

@@ -3,8 +3,8 @@
 use millrace_api::durable::Expiry;
 use millrace_api::json::{DurableInfo, Rfc3339};
 use millrace_api::name::LocationName;
-use millrace_raft::command::{BasinProvisioned, Outcome, StreamProvisioned};
-use millrace_raft::query::{BasinRecord, StreamRecord};
+use millrace_metadata::command::{BasinProvisioned, Outcome, StreamProvisioned};
+use millrace_metadata::query::{BasinRecord, StreamRecord};
 
 use super::types::{BasinInfo, ProvisionOutcome, Provisioned, StreamInfo};
 

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use millrace_api::access::Operation;
-use millrace_raft::command::{DeleteEmptyStream, ExpireStream, Outcome, Proposal, StreamProvisioned};
+use millrace_metadata::command::{DeleteEmptyStream, ExpireStream, Outcome, Proposal, StreamProvisioned};
+use millrace_metadata::query::StreamRecord;
 use millrace_raft::error::MetaError;
-use millrace_raft::query::StreamRecord;
 use millrace_server_base::deletions::{Cause, StreamDeleter};
 
 use super::Frontend;

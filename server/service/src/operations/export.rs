@@ -2,9 +2,9 @@
 
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{ExportedFork, StreamExport, StreamSeq};
-use millrace_raft::command::ImportedState;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{DurableSettings, ForkRequest};
+use millrace_metadata::command::ImportedState;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{DurableSettings, ForkRequest};
 use millrace_server_base::error::ServiceError;
 use millrace_server_channel::message::Refusal;
 

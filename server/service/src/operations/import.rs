@@ -20,14 +20,14 @@ use millrace_api::json::{
 };
 use millrace_api::name::{BasinName, ClassName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     AbandonImport, BeginImport, CreateMode, CreateStream, EndImport, NoteImportVerified, Outcome, Proposal,
     SetBasinImport, SkipImport, StreamProvisioned,
 };
+use millrace_metadata::query::{BasinRecord, StreamRecord};
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::query::{BasinRecord, StreamRecord};
-use millrace_raft::refused::Refused;
-use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 use millrace_server_channel::message::Refusal;

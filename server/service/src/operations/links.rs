@@ -1,7 +1,7 @@
 //! What read links need from the node: whether they are enabled, and the time.
 
 use millrace_api::error::ErrorCode;
-use millrace_raft::version::Feature;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 
 use super::quotas::needs_version_3;

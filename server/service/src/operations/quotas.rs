@@ -2,10 +2,10 @@
 
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
-use millrace_raft::command::{CountStreams, ForgetExpiredTokens, Quota};
+use millrace_metadata::command::{CountStreams, ForgetExpiredTokens, Quota};
+use millrace_metadata::query::Issuer;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::query::Issuer;
-use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::StreamTurn;
 

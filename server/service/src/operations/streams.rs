@@ -9,13 +9,13 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::{
+use millrace_metadata::command::{
     self, CreateActiveStream, CreateMode, CreateStreamWithin, DeleteStream, Outcome, ReconfigureStream,
 };
+use millrace_metadata::query::StreamRecord;
+use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::query::StreamRecord;
-use millrace_raft::refused::Refused;
-use millrace_raft::version::Feature;
 use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitKey;

@@ -3,7 +3,7 @@
 use millrace_api::json::StreamSummary;
 use millrace_api::position::SeqNum;
 use millrace_api::read::Seek;
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_channel::handle::ReadBounds;
 use millrace_server_channel::message::{ReadView, Refusal};

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use futures::future::join_all;
-use millrace_raft::record::Security;
+use millrace_metadata::record::Security;
 use serde_json::json;
 
 use super::Session;

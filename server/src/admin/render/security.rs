@@ -1,6 +1,6 @@
 //! Security settings, in `status` and `security`.
 
-use millrace_raft::record::Security;
+use millrace_metadata::record::Security;
 use serde::Serialize;
 
 use crate::admin::pb;

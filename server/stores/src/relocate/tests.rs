@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_api::id::{ChannelId, Incarnation};
-use millrace_raft::command::{AssignChannel, CreateChannel, RegisterZone, SetVersion};
-use millrace_raft::version::Feature;
+use millrace_metadata::command::{AssignChannel, CreateChannel, RegisterZone, SetVersion};
+use millrace_metadata::version::Feature;
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;
 use millrace_testkit::wait::eventually;

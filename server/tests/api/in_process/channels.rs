@@ -1,7 +1,7 @@
 //! Channels that exist are served, whatever number of them is asked for.
 
-use millrace_raft::command::CloseChannel;
-use millrace_raft::query::ChannelPhase;
+use millrace_metadata::command::CloseChannel;
+use millrace_metadata::query::ChannelPhase;
 
 use crate::cell::{Running, stream};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, Incarnation, NodeId, StreamId};
-use millrace_raft::command::RegisterNode;
+use millrace_metadata::command::RegisterNode;
 use millrace_raft::group::{Meta, MetaOptions};
 use millrace_server_base::env::Env;
 use millrace_server_base::space::Allowance;

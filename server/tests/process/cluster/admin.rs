@@ -1,9 +1,9 @@
 //! `millrace cluster`, as an operator runs it, against nodes that are processes of their own.
 
 use async_trait::async_trait;
+use millrace_metadata::id::ClusterId;
 use millrace_raft::group::{Blocking, GroupRuntime};
 use millrace_raft::grpc::{Connect, Io, OperatorTransport};
-use millrace_raft::identity::ClusterId;
 use millrace_server_base::env::Env;
 use serde_json::{Value, json};
 

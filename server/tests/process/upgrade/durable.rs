@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use millrace_client::{AppendSessionOptions, Batch, Client, Record};
-use millrace_raft::version::{Feature, VERSION_MAX};
+use millrace_metadata::version::{Feature, VERSION_MAX};
 use millrace_testkit::http_client;
 use reqwest::Method;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::version::VERSION_MAX;
 use millrace_server_node::config::Settings;
 use millrace_testkit::collector::Collector;
 use millrace_testkit::releases::{self, Release};

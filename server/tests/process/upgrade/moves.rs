@@ -14,7 +14,7 @@ use millrace_jepsen::live::network::Network;
 use millrace_jepsen::live::process::TIMEOUT;
 use millrace_jepsen::live::programs::Release;
 use millrace_jepsen::live::upgrade::{finalize, restart_as};
-use millrace_raft::version::VERSION_MAX;
+use millrace_metadata::version::VERSION_MAX;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use millrace_raft::version::{Feature, Version};
+use millrace_metadata::version::{Feature, Version};
 use millrace_server_backup::archive::Archive;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::Node;

@@ -9,7 +9,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::apply::rewrite::{ChannelEnd, StreamChange};
+use millrace_metadata::apply::rewrite::{ChannelEnd, StreamChange};
 use millrace_raft::offline::Survivor;
 use millrace_wal::ChunkId;
 

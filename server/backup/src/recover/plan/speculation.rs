@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamletId;
 use millrace_api::segment::SegmentOrigin;
+use millrace_metadata::query::StreamRecord;
 use millrace_raft::offline::Survivor;
-use millrace_raft::query::StreamRecord;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_wal::FrameFlags;
 

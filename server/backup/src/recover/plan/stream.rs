@@ -5,10 +5,11 @@ use std::ops::Range;
 
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
-use millrace_raft::apply::rewrite::StreamChange;
-use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChainLink, ManifestRecord, StateReader, StreamRecord};
-use millrace_raft::version::Feature;
+use millrace_metadata::apply::rewrite::StreamChange;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChainLink, ManifestRecord, StreamRecord};
+use millrace_metadata::version::Feature;
+use millrace_raft::reader::StateReader;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_wal::FrameHeader;
 use millrace_wal::segment::Manifest;

@@ -10,7 +10,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId, SegmentOrigin};
-use millrace_raft::apply::rewrite::ChannelEnd;
+use millrace_metadata::apply::rewrite::ChannelEnd;
 use millrace_raft::offline::Survivor;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_wal::Frame;

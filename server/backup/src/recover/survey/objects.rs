@@ -9,9 +9,9 @@ use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{FlushSeq, StreamId, StreamletId};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::apply::rewrite::NewSegment;
+use millrace_metadata::apply::rewrite::NewSegment;
+use millrace_metadata::query::ChannelRecord;
 use millrace_raft::offline::Survivor;
-use millrace_raft::query::ChannelRecord;
 use millrace_server_channel::recovery::commands_in;
 use millrace_wal::{Frame, verify_object};
 

@@ -4,10 +4,10 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{Incarnation, ZoneGen};
 use millrace_api::position::StreamPosition;
 use millrace_api::segment::TENTATIVE_PART;
-use millrace_raft::command::{
+use millrace_metadata::command::{
     ActivateChannel, AssignChannel, CompleteMove, CreateChannel, OfferStream, SetVersion, WithdrawOffer,
 };
-use millrace_raft::version::Version;
+use millrace_metadata::version::Version;
 use millrace_server_channel::cut_mark::CutMark;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Closing, producers, and appends of several frames.
 
 use millrace_api::durable::{Conditions, ContentType, Producer, Reason, parse_body};
-use millrace_raft::query::PRODUCERS_MAX;
+use millrace_metadata::query::PRODUCERS_MAX;
 
 use super::*;
 

@@ -17,7 +17,7 @@ use millrace_api::id::{BasinId, ChannelId, FlushSeq, WriterId};
 use millrace_api::name::FencingToken;
 use millrace_api::proto;
 use millrace_api::read::Seek;
-use millrace_raft::query::Fencing;
+use millrace_metadata::query::Fencing;
 use millrace_server_base::config::FlushLimits;
 use millrace_server_base::config::TrimGrace;
 use tokio::sync::oneshot;

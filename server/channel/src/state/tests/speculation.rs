@@ -1,7 +1,7 @@
 //! A speculative move between two channels, with its events in every order that matters.
 
-use millrace_raft::command::CompleteMove;
-use millrace_raft::refused::Refused;
+use millrace_metadata::command::CompleteMove;
+use millrace_metadata::refused::Refused;
 use millrace_wal::FrameFlags;
 
 use super::*;

@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use millrace_raft::command::{CloseChannel, ReopenChannel};
+use millrace_metadata::command::{CloseChannel, ReopenChannel};
+use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::version::{Feature, Version};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

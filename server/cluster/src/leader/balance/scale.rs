@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, NodeId};
-use millrace_raft::query::ChannelPhase;
+use millrace_metadata::query::ChannelPhase;
 use millrace_server_base::config::{Balance, BalanceConfig};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, NodeId, StreamId};
-use millrace_raft::query::ChannelPhase;
+use millrace_metadata::query::ChannelPhase;
 use millrace_server_base::config::{Balance, BalanceConfig};
 use millrace_server_channel::peer::rendezvous::score;
 use rand::rngs::SmallRng;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, StreamId};
-use millrace_raft::error::StoreError;
-use millrace_raft::query::ChannelRecord;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::ChannelRecord;
 use millrace_server_channel::peer::pb;
 use tokio::time::Instant;
 

@@ -1,8 +1,8 @@
 //! The node's place in its cluster, and what the leader sees of the others.
 
-use millrace_raft::error::StoreError;
+use millrace_metadata::error::StoreError;
+use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_raft::group::Behind;
-use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_server_base::lifecycle::condition::{
     CHANNEL_UNSERVED, CHANNELS_WITHHELD, FLUSH_FAILING, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED,
     REPLICA_STALLED, SECURITY_DIFFERS, STUCK, TASK_UNASSIGNED, UNREACHABLE,

@@ -2,9 +2,9 @@
 
 use futures::future::try_join_all;
 use millrace_api::id::StreamId;
-use millrace_raft::command::{ForgetProducers, RenewStream};
+use millrace_metadata::command::{ForgetProducers, RenewStream};
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Feature;
 
 use super::plan::Remainder;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
-use millrace_raft::query::{ChannelRecord, ChannelStreamlet};
+use millrace_metadata::query::{ChannelRecord, ChannelStreamlet};
 use millrace_server_channel::losses::{Content, LossError, Survey};
 use millrace_wal::{ChunkId, FrameHeader, FrameKind};
 

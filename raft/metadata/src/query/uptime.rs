@@ -1,0 +1,13 @@
+//! The recorded uptime of the cluster.
+
+use super::View;
+use crate::error::StoreError;
+use crate::record::Uptime;
+use crate::state::table::{ReadTable, UptimeTable};
+
+impl View<'_> {
+    /// `None` until it is first recorded.
+    pub fn uptime(&self) -> Result<Option<Uptime>, StoreError> {
+        self.state.row::<UptimeTable>(&())
+    }
+}

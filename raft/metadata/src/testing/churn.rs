@@ -1,0 +1,90 @@
+//! Random commands that combine others.
+
+use millrace_api::config::StorageClass;
+use millrace_api::id::*;
+use millrace_metadata::command::*;
+use millrace_metadata::query::View;
+use millrace_metadata::record::StreamRecord;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::harness::*;
+use super::random::{basin, mode};
+
+/// Random commands. [`steer`] makes the deactivations fit.
+pub fn commands() -> BoxedStrategy<Command> {
+    let ids = || vec((1u128..9).prop_map(StreamId), 0..4);
+    let most = proptest::option::weighted(0.2, 0u64..6);
+    prop_oneof![
+        (0u8..2, 0u8..5, 1u128..9, mode(), most, 1u32..4).prop_map(|(b, s, id, mode, most, channel)| {
+            let mut command = creation(&format!("s{s}"), id);
+            (command.create.basin, command.create.mode) = (basin(b), mode);
+            (command.most, command.channel) = (most, ChannelId(channel));
+            command.into()
+        }),
+        (ids(), super::random_durable::closed_at()).prop_map(|(ids, closed_at)| {
+            let mut streams: Vec<_> = ids.into_iter().map(stale_deactivation).collect();
+            if let Some(last) = streams.last_mut() {
+                last.fencing.closed_at = closed_at;
+            }
+            DeactivateStreams { streams }.into()
+        }),
+        (ids(), 0u64..10_000).prop_map(|(streams, now_ms)| PurgeStreams { streams, now_ms }.into()),
+    ]
+    .boxed()
+}
+
+pub fn steer(view: View<'_>, command: &mut Command) {
+    if let Command::DeactivateStreams(c) = command {
+        for one in &mut c.streams {
+            if let Some(stream) = view.stream_by_id(one.stream).unwrap() {
+                *one = DeactivateStream {
+                    fencing: one.fencing.clone(),
+                    ..deactivation(view, &stream)
+                };
+            }
+        }
+    }
+}
+
+pub fn creation(name: &str, id: u128) -> CreateActiveStream {
+    CreateActiveStream {
+        create: CreateStream {
+            mode: CreateMode::Auto,
+            ..create_stream(name, id)
+        },
+        most: None,
+        channel: CHANNEL,
+        class: StorageClass::Express,
+    }
+}
+
+pub fn stale_deactivation(stream: StreamId) -> DeactivateStream {
+    DeactivateStream {
+        stream,
+        streamlet: StreamletId(1),
+        channel: CHANNEL,
+        epoch: Epoch(1),
+        tail: Default::default(),
+        flushed: 0,
+        fencing: Default::default(),
+        trim: 0,
+        forgotten: 0,
+        now_ms: 400,
+    }
+}
+
+pub fn deactivation(view: View<'_>, stream: &StreamRecord) -> DeactivateStream {
+    let Some(open) = stream.open else {
+        return stale_deactivation(stream.id);
+    };
+    DeactivateStream {
+        streamlet: open.streamlet,
+        channel: open.channel,
+        epoch: view.channel(open.channel).unwrap().unwrap().epoch,
+        tail: stream.tail,
+        flushed: stream.tail.seq_num,
+        forgotten: stream.tail.seq_num,
+        ..stale_deactivation(stream.id)
+    }
+}

@@ -1,0 +1,28 @@
+//! Random changes of the security settings.
+
+use millrace_metadata::command::{Command, RaiseSecurity, SetSecurity};
+use millrace_metadata::record::Security;
+use proptest::prelude::*;
+
+use super::random::basin;
+
+pub fn settings(tokens: bool, metrics: bool, audit: Option<u8>) -> Security {
+    Security {
+        tokens,
+        metrics,
+        audit: audit.map(basin),
+    }
+}
+
+/// Random commands.
+pub fn commands() -> BoxedStrategy<Command> {
+    let drawn = || {
+        (any::<bool>(), any::<bool>(), proptest::option::of(0u8..2))
+            .prop_map(|(tokens, metrics, audit)| settings(tokens, metrics, audit))
+    };
+    prop_oneof![
+        drawn().prop_map(|security| Command::from(RaiseSecurity(security))),
+        drawn().prop_map(|security| Command::from(SetSecurity(security))),
+    ]
+    .boxed()
+}
