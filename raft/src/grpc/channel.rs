@@ -1,6 +1,5 @@
 //! One connection to a peer: made when it is needed, and again after it was lost.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 
 use super::connect::{Connect, Io};
+use super::failures::LoggedFailures;
 use super::signer::Signer;
 use super::tls::{Tls, server_name};
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
@@ -34,9 +34,6 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const FRAME_BYTES_MAX: u32 = 1 << 20;
-
-/// Peers that never return would otherwise stay in [`Shared::logged_failures`] forever.
-const LOGGED_FAILURES_MAX: usize = 1024;
 
 /// Why a request has no response.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -61,8 +58,8 @@ pub struct Shared {
     pub tls: Option<Tls>,
     /// Runs the connections, whichever task asked for them.
     pub runtime: GroupRuntime,
-    /// The last logged connection failure of each peer. All channels to a peer fail together, and one line is enough.
-    pub logged_failures: parking_lot::Mutex<BTreeMap<String, String>>,
+    /// All channels to a peer fail together, and one line is enough.
+    pub logged_failures: parking_lot::Mutex<LoggedFailures>,
 }
 
 /// A peer as a tonic client sees it. Clones share the connection. Every request gets headers that name its sender. Only
@@ -136,7 +133,7 @@ impl Inner {
         match self.attempt(&mut link).await {
             Ok(sender) => {
                 let peer = self.signer.to_string();
-                if self.shared.logged_failures.lock().remove(&peer).is_some() {
+                if self.shared.logged_failures.lock().end_outage(&peer) {
                     tracing::info!(%peer, "reconnected to a peer");
                 }
                 link.failed = None;
@@ -159,10 +156,7 @@ impl Inner {
             return;
         }
         let mut logged = self.shared.logged_failures.lock();
-        if logged.len() >= LOGGED_FAILURES_MAX {
-            logged.clear();
-        }
-        if logged.insert(self.signer.to_string(), why.to_owned()).as_deref() != Some(why) {
+        if logged.record(&self.signer.to_string(), why) {
             tracing::warn!(peer = %self.signer, why, "failed to connect to a peer");
         }
     }

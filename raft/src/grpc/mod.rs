@@ -19,6 +19,7 @@
 
 mod channel;
 mod connect;
+mod failures;
 mod guard;
 mod headers;
 mod operator;
