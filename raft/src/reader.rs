@@ -179,8 +179,6 @@ at_one_moment! {
     index_progress() -> Option<IndexProgress>;
     is_indexed() -> bool;
     indexed_bytes(stream: StreamId) -> Option<u64>;
-    basin_bytes() -> Vec<(BasinId, u64)>;
-    indexed_basin_bytes(basin: BasinId) -> u64;
     check_index() -> IndexVerdict;
 }
 

@@ -149,7 +149,6 @@ fn a_damaged_transfer_is_refused() {
     let commands: Vec<Command> = vec![millrace_metadata::command::InitCell { cell_id: 1 }.into()];
     source.apply_batch(&entries(&commands)).unwrap();
     let snapshot = source.build().unwrap().snapshot;
-    assert!(snapshot.length() > 0);
     let target = machine(&dir.path().join("b"));
 
     let mut pieces = Vec::new();

@@ -53,11 +53,6 @@ impl Snapshot {
         self.manifest.version
     }
 
-    /// Bytes of all files.
-    pub fn length(&self) -> u64 {
-        self.manifest.files.iter().map(|file| file.length).sum()
-    }
-
     /// The encoded manifest, with which a transfer begins.
     pub fn manifest(&self) -> Vec<u8> {
         encode(&self.manifest)
