@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_http_client::{Settings, Side};
 
-use crate::error::Side;
-use crate::remote::Settings;
 use crate::select::Name;
 
 /// Copy basins and streams from another S2 endpoint, such as `s2 lite`

@@ -6,13 +6,12 @@ use millrace_api::config::Cipher;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{BasinConfig, BasinImport, CreateBasinRequest, EnsureBasinRequest, Rfc3339};
 use millrace_api::name::BasinName;
+use millrace_http_client::{Endpoint, Error, Result, if_found, with_json};
 use reqwest::Method;
 
 use crate::copier::Copier;
 use crate::decide::{self, Found, Origin};
-use crate::error::{Error, Result};
 use crate::listing::Listing;
-use crate::remote::{Endpoint, if_found, with_json};
 
 /// A basin of the source.
 pub struct Basin {

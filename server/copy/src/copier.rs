@@ -8,6 +8,7 @@ use anyhow::{bail, ensure};
 use millrace_api::json::{ImportId, ImportSupport, StreamExport};
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::SeqNum;
+use millrace_http_client::{Endpoint, Error, Result, Shared, Side};
 use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::time::Instant;
@@ -15,10 +16,8 @@ use tokio::time::Instant;
 use crate::Console;
 use crate::args::{CopyArgs, Mode};
 use crate::decide::Origin;
-use crate::error::{Error, Result, Side};
 use crate::keys::Keys;
 use crate::progress::Progress;
-use crate::remote::{Endpoint, Shared};
 use crate::select::Selection;
 use crate::sweep::Tally;
 

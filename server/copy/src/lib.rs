@@ -1,7 +1,7 @@
 //! `millrace copy`: copies basins and streams from any S2 endpoint, and cuts over to the target.
 //!
 //! ```text
-//!  args ─► modes ─► sweep: list both sides, visit each stream ─► stream: check, sync, confirm, open ─► remote
+//!  args ─► modes ─► sweep: list both sides, visit each stream ─► stream: check, sync, confirm, open ─► HTTP client
 //!                                                                  └─► decide, records (no I/O)
 //! ```
 //!
@@ -18,13 +18,11 @@ mod args;
 mod basins;
 mod copier;
 mod decide;
-pub mod error;
 mod keys;
 mod listing;
 mod modes;
 mod progress;
 mod records;
-pub mod remote;
 mod report;
 mod select;
 mod stream;

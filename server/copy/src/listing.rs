@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use millrace_api::json::{StreamImport, StreamInfo};
 use millrace_api::name::{BasinName, StreamName};
+use millrace_http_client::{Error, Result};
 
 use crate::copier::Copier;
-use crate::error::{Error, Result};
 
 /// At least one side has the stream.
 #[derive(Clone)]

@@ -7,13 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use millrace_api::json::{BasinConfig, BasinInfo, Rfc3339};
 use millrace_api::name::BasinName;
+use millrace_http_client::{Error, if_found};
 use tokio::time::{Instant, sleep};
 
 use crate::args::Mode;
 use crate::basins::{self, Basin};
 use crate::copier::Copier;
-use crate::error;
-use crate::remote::if_found;
 use crate::report::{self, Outcome};
 use crate::select::Name;
 use crate::stream::Step;
@@ -270,7 +269,7 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
 }
 
 /// Whether all these basins are released. A cut-over may have been killed after opening the streams.
-async fn are_released(copier: &Copier, basins: &HashSet<BasinName>) -> error::Result<bool> {
+async fn are_released(copier: &Copier, basins: &HashSet<BasinName>) -> Result<bool, Error> {
     for basin in basins {
         match if_found(basins::hold(copier, basin).await) {
             Err(error) if error.is_temporary() => return Ok(false),
@@ -282,7 +281,7 @@ async fn are_released(copier: &Copier, basins: &HashSet<BasinName>) -> error::Re
     Ok(true)
 }
 
-async fn follow_pass(copier: &Arc<Copier>, prepared: &mut HashSet<BasinName>) -> error::Result<Tally> {
+async fn follow_pass(copier: &Arc<Copier>, prepared: &mut HashSet<BasinName>) -> Result<Tally, Error> {
     let basins = basins::of_source(copier).await?;
     for basin in &basins {
         if !prepared.contains(&basin.name) {

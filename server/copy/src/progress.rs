@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::printable;
+use millrace_http_client::Error;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::error::Error;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Between lines in a log, and between messages about retries.

@@ -1,52 +1,13 @@
-//! What is done to records: cutting, renumbering, encoding and hashing them.
+//! Encodes and hashes records.
 
 use std::hash::Hasher;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use millrace_api::command::{Command, StoredCommand};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{AppendInput, AppendRecord, SequencedRecord};
 use millrace_api::s2s::{FrameTooLong, put_message};
 use twox_hash::XxHash3_64;
-
-/// How many records at the front of a batch are consecutive and before `end`. A `close` command ends them, as it must
-/// end an append.
-pub fn consecutive(records: &[SequencedRecord], end: SeqNum) -> usize {
-    let first = records.first().map_or(0, |record| record.seq_num);
-    let numbered = records.iter().zip(first..end);
-    let count = numbered
-        .take_while(|(record, number)| record.seq_num == *number)
-        .count();
-    let is_close = |record| StoredCommand::of(record) == Some(StoredCommand::Close);
-    records[..count]
-        .iter()
-        .position(is_close)
-        .map_or(count, |at| at + 1)
-}
-
-/// The point to which this record trims its stream, if it is a trim command.
-pub fn trim_point(record: &SequencedRecord) -> Option<SeqNum> {
-    let headers = record
-        .headers
-        .iter()
-        .map(|header| (&header.name[..], &header.value[..]));
-    match Command::of(headers, &record.body) {
-        Ok(Some(Command::Trim(point))) => Some(point.min(record.seq_num.saturating_add(1))),
-        _ => None,
-    }
-}
-
-/// Lowers the record's number by `offset`, and the number in a trim command with it.
-pub fn renumber(record: &mut SequencedRecord, offset: u64) {
-    if offset == 0 {
-        return;
-    }
-    if let Some(point) = trim_point(record) {
-        record.body = Command::Trim(point.saturating_sub(offset)).to_record().body;
-    }
-    record.seq_num = record.seq_num.saturating_sub(offset);
-}
 
 /// The frame that appends consecutive records under their own numbers and timestamps, or not at all.
 pub fn append_frame(records: Vec<SequencedRecord>) -> Result<Bytes, FrameTooLong> {
@@ -148,32 +109,12 @@ mod tests {
             .collect()
     }
 
-    fn trim(seq_num: u64, point: u64) -> SequencedRecord {
-        let AppendRecord { headers, body, .. } = Command::Trim(point).to_record();
-        SequencedRecord {
-            seq_num,
-            timestamp: 0,
-            headers,
-            body,
-        }
-    }
-
     fn digest(batches: &[&[SequencedRecord]]) -> Digest {
         let mut digester = Digester::at(0);
         for batch in batches {
             digester.add(batch);
         }
         digester.finish()
-    }
-
-    #[test]
-    fn a_batch_is_cut_at_a_gap_at_the_end_or_after_a_close() {
-        let closed = [trim(3, 0), record(4, ("", "close"), ""), trim(5, 0)];
-        assert_eq!((consecutive(&closed, 9), consecutive(&closed, 4)), (2, 1));
-        assert_eq!(consecutive(&numbered(&[3, 4, 6]), 9), 2);
-        assert_eq!(consecutive(&numbered(&[3, 4, 5]), 4), 1);
-        assert_eq!(consecutive(&numbered(&[3, 4, 5]), 2), 0);
-        assert_eq!(consecutive(&[], 9), 0);
     }
 
     #[test]
@@ -203,18 +144,6 @@ mod tests {
         assert_eq!(digest(&[&all]), digest(&[&all[..1], &all[1..]]));
         assert_eq!(digest(&[&all[..1], &all[2..]]), digest(&[&all[2..]]));
         assert_eq!(digest(&[&all[2..]]).range, 2..4);
-    }
-
-    #[test]
-    fn renumbering_moves_trim_points_with_the_records() {
-        for (point, expected) in [(3, 0), (12, 2), (u64::MAX, 6)] {
-            let mut record = trim(15, point);
-            renumber(&mut record, 10);
-            assert_eq!(record, trim(5, expected));
-        }
-        let mut kept = trim(15, u64::MAX);
-        renumber(&mut kept, 0);
-        assert_eq!(kept, trim(15, u64::MAX));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use millrace_api::name::{BasinName, StreamName};
+use millrace_http_client::{Error, Result};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -10,7 +11,6 @@ use crate::args::Mode;
 use crate::basins::Basin;
 use crate::copier::Copier;
 use crate::decide;
-use crate::error::{Error, Result};
 use crate::listing::{Listing, Pair};
 use crate::stream::{self, Step, Visited};
 

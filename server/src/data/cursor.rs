@@ -8,8 +8,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamExport, StreamInfo};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{ReadBatch, SequencedRecord};
-use millrace_copy::error::{Error, Result};
-use millrace_copy::remote::{Messages, Reader};
+use millrace_http_client::{Error, Messages, Reader, Result};
 use prost::Message;
 use reqwest::Method;
 

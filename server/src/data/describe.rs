@@ -15,7 +15,7 @@ use millrace_api::name::BasinName;
 use millrace_api::position::StreamPosition;
 use millrace_api::printable;
 use millrace_copy::Name;
-use millrace_copy::remote::{Endpoint, escaped};
+use millrace_http_client::{Endpoint, escaped};
 use millrace_server::admin::table::table;
 use reqwest::Method;
 use serde_json::json;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use millrace_api::durable::Reason;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConditionFailed};
-use millrace_copy::error::{Error, Refusal};
+use millrace_http_client::{Error, Refusal};
 use tokio::time::{Instant, sleep};
 
 pub type Result<T> = std::result::Result<T, Failure>;
@@ -204,7 +204,7 @@ async fn retry_if<T>(
 mod tests {
     use std::cell::Cell;
 
-    use millrace_copy::error::Side;
+    use millrace_http_client::Side;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use millrace_api::command::{Command, close_record};
 use millrace_api::error::ErrorCode;
 use millrace_api::proto::{AppendInput, AppendRecord};
 use millrace_copy::Name;
-use millrace_copy::error::Error;
+use millrace_http_client::Error;
 use millrace_server::times;
 use millrace_server_base::env::Env;
 use prost::Message;

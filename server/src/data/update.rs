@@ -9,7 +9,7 @@ use millrace_api::json::{
 };
 use millrace_api::limits::RETENTION_AGE_DEFAULT_SECS;
 use millrace_copy::Name;
-use millrace_copy::remote::with_json;
+use millrace_http_client::with_json;
 use millrace_server_base::env::Env;
 use reqwest::Method;
 use serde_json::json;

@@ -4,12 +4,12 @@ use millrace_api::durable::ContentType;
 use millrace_api::json::{EndImportRequest, ImportId, StreamExport, StreamImport};
 use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
+use millrace_http_client::{Error, Result};
 use reqwest::Method;
 
 use super::{Stream, Visited, import};
 use crate::copier::Known;
 use crate::decide::{self, Found};
-use crate::error::{Error, Result};
 
 pub fn still_written(what: &str) -> Error {
     Error::Permanent(format!(

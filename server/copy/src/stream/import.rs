@@ -5,6 +5,7 @@ use millrace_api::json::{
     BeginImportRequest, ImportId, SkipImportRequest, StreamImport, VerifiedImportRequest,
 };
 use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_http_client::{Error, Result, StreamApi};
 use reqwest::Method;
 
 use super::sync::Attached;
@@ -12,8 +13,6 @@ use super::{Stream, Visited, foreign};
 use crate::args::Mode;
 use crate::copier::Copier;
 use crate::decide::{self, Found};
-use crate::error::{Error, Result};
-use crate::remote::StreamApi;
 use crate::sweep::Job;
 
 pub async fn check(

@@ -13,13 +13,12 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::StreamInfo;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::StreamPosition;
+use millrace_http_client::{Error, Result, StreamApi};
 
 use crate::args::Mode;
 use crate::basins::Basin;
 use crate::copier::{Copier, Known};
 use crate::decide::{self, Found, Leftover, Origin};
-use crate::error::{Error, Result};
-use crate::remote::StreamApi;
 use crate::sweep::Job;
 
 /// Records that are read to test a key. Commands are not encrypted, so one may not be enough.

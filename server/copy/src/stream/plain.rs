@@ -7,11 +7,11 @@ use millrace_api::config::TimestampingMode;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{DeleteOnEmptyConfig, StreamConfig, TimestampingConfig};
 use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_http_client::{Error, Result};
 
 use super::sync::Attached;
 use super::{Stream, Visited, foreign, verify};
 use crate::basins;
-use crate::error::{Error, Result};
 
 const OTHER_RECORDS: &str = "with other records than the source's";
 

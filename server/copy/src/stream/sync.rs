@@ -7,11 +7,11 @@ use futures::future::try_join;
 use millrace_api::json::StreamImport;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::SequencedRecord;
+use millrace_http_client::{Error, Result};
 
 use super::{Step, Stream, Visited, import, plain, transfer, verify};
 use crate::args::Mode;
 use crate::decide::{self, Found};
-use crate::error::{Error, Result};
 use crate::progress::Backlog;
 use crate::records::Digest;
 

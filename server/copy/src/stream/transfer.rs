@@ -7,13 +7,12 @@ use futures::future::try_join;
 use millrace_api::json::ConditionFailed;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::SequencedRecord;
+use millrace_http_client::{Error, Reader, Result};
 use tokio::sync::mpsc;
 
 use super::Stream;
-use crate::error::{Error, Result};
 use crate::progress::Backlog;
 use crate::records::{self, Digest, Digester};
-use crate::remote::Reader;
 
 /// Metered bytes after which a round ends. A killed run has at most two rounds to compare again.
 const ROUND_BYTES: u64 = 256 << 20;

@@ -4,12 +4,11 @@ use std::ops::Range;
 
 use futures::future::try_join;
 use millrace_api::position::SeqNum;
+use millrace_http_client::{Reader, Result, StreamApi, trim_point};
 
 use super::Stream;
 use crate::decide::{self, Comparison};
-use crate::error::Result;
-use crate::records::{self, Digest, Digester};
-use crate::remote::{Reader, StreamApi};
+use crate::records::{Digest, Digester};
 
 /// Whether the target has every record of `range` that the source has, unchanged. `copied` is the source's digest of
 /// the range, which saves reading it again.
@@ -60,10 +59,7 @@ async fn is_trimmed_to(source: &StreamApi, point: SeqNum) -> Result<bool> {
     }
     let mut reader = Reader::new(source, point - 1..tail.seq_num);
     while let Some(batch) = reader.next_batch().await? {
-        if batch
-            .iter()
-            .any(|record| records::trim_point(record) >= Some(point))
-        {
+        if batch.iter().any(|record| trim_point(record) >= Some(point)) {
             return Ok(true);
         }
     }

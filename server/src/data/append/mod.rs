@@ -22,7 +22,7 @@ use millrace_api::name::FencingToken;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::AppendInput;
 use millrace_api::s2s::put_message;
-use millrace_copy::error::Error;
+use millrace_http_client::Error;
 use millrace_server::admin::progress::Progress;
 use millrace_server::times;
 use serde_json::json;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::AppendAck;
-use millrace_copy::error::{Error, Result};
-use millrace_copy::remote::{Frames, Messages};
+use millrace_http_client::{Error, Frames, Messages, Result};
 use prost::Message;
 use reqwest::Version;
 

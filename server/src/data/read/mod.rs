@@ -12,7 +12,7 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::SeqNum;
 use millrace_api::printable;
 use millrace_api::proto::SequencedRecord;
-use millrace_copy::remote::escaped;
+use millrace_http_client::escaped;
 use millrace_server::admin::progress::Progress;
 use rustix::fs::{FileType, fstat};
 use tokio::io::Interest;

@@ -10,7 +10,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamInfo, StreamSummary};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
-use millrace_copy::remote::escaped;
+use millrace_http_client::escaped;
 use tokio::time::sleep;
 
 use super::{Printer, ReadArgs};

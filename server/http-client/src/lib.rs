@@ -1,7 +1,9 @@
 //! A client of S2's API, for `millrace copy` and the data commands. Nothing here retries.
 
 mod connect;
+mod error;
 mod list;
+mod records;
 mod session;
 mod stream;
 
@@ -19,9 +21,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::connect::Settings;
+pub use self::error::{Error, Refusal, Result, Side};
+pub use self::records::trim_point;
 pub use self::session::{Frames, Messages, Reader};
 pub use self::stream::StreamApi;
-use crate::error::{Error, Result, Side};
 
 /// Longest silence of an endpoint that owes an answer. Ending an import may take 30 seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
