@@ -10,6 +10,7 @@ use std::thread;
 use anyhow::Context;
 use bytesize::ByteSize;
 use clap::Args;
+use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_base::cgroup;
 use millrace_server_node::config::{
@@ -221,7 +222,7 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
     let is_open = token_file.is_none() && config.cors == Cors::AnyOrigin;
     serve::run(config, Mode::Dev, async { Ok(()) }, |addr| {
         output::announce(&format!("data in {}", data_dir.display()));
-        let addr = serve::reachable(addr);
+        let addr = reachable(addr);
         banner::print_examples(&format!("{scheme}://{addr}"), has_tls, token_file.as_deref());
         if let Some(domain) = basin_domain {
             banner::print_browser_example(scheme, &domain, addr.port());

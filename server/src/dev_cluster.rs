@@ -9,6 +9,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use futures::future::join_all;
+use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_node::data_dir::create_private;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,7 +17,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
-use crate::serve::{DEV_LOG, reachable};
+use crate::serve::DEV_LOG;
 use crate::{banner, container};
 
 /// The cluster port of a node is its HTTP port plus this.

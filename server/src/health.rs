@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use millrace_api::printable;
+use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_node::config::{HTTP_ADDR_DEFAULT, Settings, parse_addr};
 use reqwest::redirect::Policy;
 use url::Url;
 
 use crate::container;
-use crate::serve::reachable;
 
 /// Check whether a node is serving
 ///

@@ -14,6 +14,7 @@ mod dev_cluster;
 mod environment;
 mod health;
 mod lite;
+mod lite_layout;
 mod memory;
 mod misplaced;
 mod once;
@@ -34,14 +35,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use millrace_bench::Console;
 use millrace_bench::args::BenchArgs;
 use millrace_copy::CopyArgs;
 use millrace_server::admin;
-use millrace_server::admin::args::ClusterArgs;
 use millrace_server::admin::backup::args::BackupArgs;
+use millrace_server::admin::command::args::ClusterArgs;
 use millrace_server::admin::recover::RecoverArgs;
 use millrace_server::admin::restore::RestoreArgs;
 use millrace_server::admin::storage::args::StorageArgs;
@@ -54,7 +55,7 @@ use rustix::fs::{OFlags, fcntl_getfl};
 
 use crate::dev::DevArgs;
 use crate::lite::LiteArgs;
-use crate::server::ServerArgs;
+use crate::server::{MissingSetting, ServerArgs};
 
 /// The text that `--version` prints after the program name.
 static VERSION: std::sync::LazyLock<String> =
@@ -172,7 +173,10 @@ fn run(cli: Cli) -> ExitCode {
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&error),
+        Err(error) => match error.downcast_ref::<MissingSetting>() {
+            Some(why) => exit_with(&Cli::command().error(ErrorKind::MissingRequiredArgument, why)),
+            None => failed(&error),
+        },
     }
 }
 

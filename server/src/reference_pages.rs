@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::{Arg, Args, Command, CommandFactory};
-use millrace_server::admin::args::ReachArgs;
 use millrace_server::admin::endpoint::EndpointArgs;
+use millrace_server::admin::reach::ReachArgs;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{NodeConfig, Settings};
 use millrace_server_node::node::Node;

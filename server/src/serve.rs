@@ -1,6 +1,6 @@
 //! Runs a node in this process, for `millrace dev`, `millrace server` and `millrace lite`.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use anyhow::Context;
 use millrace_server::output;
@@ -133,15 +133,6 @@ fn outcome(ended: Ended) -> anyhow::Result<()> {
 
 pub fn scheme(tls: &TlsConfig) -> &'static str {
     if *tls == TlsConfig::Off { "http" } else { "https" }
-}
-
-/// The address at which this machine reaches a node that listens on `listen`.
-pub fn reachable(listen: SocketAddr) -> SocketAddr {
-    match listen {
-        SocketAddr::V4(addr) if addr.ip().is_unspecified() => (Ipv4Addr::LOCALHOST, addr.port()).into(),
-        SocketAddr::V6(addr) if addr.ip().is_unspecified() => (Ipv6Addr::LOCALHOST, addr.port()).into(),
-        _ => listen,
-    }
 }
 
 /// The environment of a real process. Its release is named after the build's commit, if that is known.

@@ -41,6 +41,12 @@ pub enum Lost {
     /// It was not sent.
     #[error("{0}")]
     NotSent(Arc<str>),
+    /// It was not sent, because the TLS handshake failed.
+    #[error("TLS: {0}")]
+    TlsHandshake(Arc<str>),
+    /// It was not sent, because a new connection ended before its first response.
+    #[error("no answer: {0}")]
+    ClosedEarly(Arc<str>),
     /// At least a part of it was sent.
     #[error("{0}")]
     Sent(Arc<str>),
@@ -75,7 +81,7 @@ struct Inner {
     link: Mutex<Link>,
 }
 
-type Attempt = JoinHandle<Result<SendRequest<Body>, String>>;
+type Attempt = JoinHandle<Result<SendRequest<Body>, Lost>>;
 
 /// The state of the connection. It is locked while a connection is made, so that later callers wait for that one.
 #[derive(Default)]
@@ -141,9 +147,8 @@ impl Inner {
                 link.sender = Some(sender.clone());
                 Ok(sender)
             }
-            Err(why) => {
-                self.log_failure(&why);
-                let lost = Lost::not_sent(why);
+            Err(lost) => {
+                self.log_failure(&lost.to_string());
                 link.failed = Some((lost.clone(), Instant::now() + link.pause));
                 Err(lost)
             }
@@ -161,7 +166,7 @@ impl Inner {
         }
     }
 
-    async fn attempt(self: &Arc<Self>, link: &mut Link) -> Result<SendRequest<Body>, String> {
+    async fn attempt(self: &Arc<Self>, link: &mut Link) -> Result<SendRequest<Body>, Lost> {
         // That a caller gave up says nothing about the peer, and its attempt may yet succeed.
         if let Some((abandoned, until)) = &mut link.attempt {
             let outcome = timeout_at(*until, abandoned).await;
@@ -176,23 +181,23 @@ impl Inner {
         let inner = self.clone();
         let connecting = self.shared.runtime.handle().spawn(async move {
             let connected = timeout(CONNECT_TIMEOUT, inner.connect()).await;
-            connected.unwrap_or_else(|_| Err("connection timed out".into()))
+            connected.unwrap_or_else(|_| Err(Lost::not_sent("connection timed out")))
         });
         let until = Instant::now() + link.pause;
         let (attempt, _) = link.attempt.insert((connecting, until));
         let outcome = attempt.await;
         link.attempt = None;
-        outcome.unwrap_or_else(|_| Err("this node is stopping".into()))
+        outcome.unwrap_or_else(|_| Err(Lost::not_sent("this node is stopping")))
     }
 
-    async fn connect(&self) -> Result<SendRequest<Body>, String> {
-        let text = |error: &dyn std::fmt::Display| error.to_string();
+    async fn connect(&self) -> Result<SendRequest<Body>, Lost> {
         let address = self.signer.address();
         let plain = self.shared.connect.connect(address).await;
-        let mut io: Box<dyn Io> = plain.map_err(|error| text(&error))?;
+        let mut io: Box<dyn Io> = plain.map_err(Lost::not_sent)?;
         if let Some(tls) = &self.shared.tls {
-            let secured = tls.connector().connect(server_name(address)?, io).await;
-            io = Box::new(secured.map_err(|error| format!("TLS: {error}"))?);
+            let name = server_name(address).map_err(Lost::not_sent)?;
+            let secured = tls.connector().connect(name, io).await;
+            io = Box::new(secured.map_err(|error| Lost::TlsHandshake(error.to_string().into()))?);
         }
         let handshake = http2::Builder::new(millrace_relay::Executor)
             .timer(TokioTimer::new())
@@ -204,19 +209,19 @@ impl Inner {
             .keep_alive_while_idle(true)
             .handshake(TokioIo::new(millrace_relay::Corked::new(io)))
             .await;
-        let (mut sender, connection) = handshake.map_err(|error| text(&error))?;
+        let (mut sender, connection) = handshake.map_err(Lost::not_sent)?;
         millrace_relay::spawn(async move {
             // Requests hear for themselves how the connection ended.
             let _ = connection.await;
         });
-        sender.ready().await.map_err(|error| text(&error))?;
+        sender.ready().await.map_err(Lost::not_sent)?;
         // A connection counts once an answer came back on it, whichever: requests on a connection that nobody serves
         // would have an unknown outcome.
         let mut hello = http::Request::new(Body::empty());
         *hello.uri_mut() = Uri::from_static(self.signer.hello());
-        self.signer.sign(&mut hello).map_err(|lost| text(&lost))?;
+        self.signer.sign(&mut hello)?;
         let answered = sender.send_request(hello).await;
-        answered.map_err(|error| format!("no answer: {}", chain(&error)))?;
+        answered.map_err(|error| Lost::ClosedEarly(chain(&error).into()))?;
         Ok(sender)
     }
 

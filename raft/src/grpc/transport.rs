@@ -246,7 +246,9 @@ fn not_answered(status: &Status) -> TransportError {
     let source = std::error::Error::source(status);
     if let Some(lost) = source.and_then(|source| source.downcast_ref::<Lost>()) {
         return match lost {
-            Lost::NotSent(why) => TransportError::Unreachable(why.to_string()),
+            Lost::NotSent(_) | Lost::TlsHandshake(_) | Lost::ClosedEarly(_) => {
+                TransportError::Unreachable(lost.to_string())
+            }
             Lost::Sent(why) => TransportError::Failed(why.to_string()),
         };
     }

@@ -8,16 +8,14 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
 use millrace_api::printable;
+use millrace_http_client::{CONNECT_TIMEOUT, authorization, client_builder};
 use millrace_server_base::socket;
 use millrace_server_base::text_file;
-use reqwest::{Certificate, Client, ClientBuilder, Method, StatusCode, header};
-use tonic::Code;
+use reqwest::{Certificate, Client, Method, StatusCode, header};
 use url::Url;
 
-use super::{client, pb};
-
-/// Time to connect, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+use super::client::{self, Failure};
+use super::pb;
 
 /// The HTTP API of one node.
 pub struct Api {
@@ -57,15 +55,9 @@ impl Api {
         trust: Trust<'_>,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let mut headers = header::HeaderMap::new();
-        if let Some(token) = token {
-            let mut value = header::HeaderValue::from_str(&format!("Bearer {token}")).context(
-                "invalid access token: it contains characters that are not allowed in an HTTP header",
-            )?;
-            value.set_sensitive(true);
-            headers.insert(header::AUTHORIZATION, value);
-        }
-        let client = || builder().default_headers(headers.clone());
+        let headers = authorization(token)
+            .context("invalid access token: it contains characters that are not allowed in an HTTP header")?;
+        let client = || client_builder().default_headers(headers.clone());
         let built = match trust {
             Trust::System => client().build(),
             Trust::Anybody => client().tls_danger_accept_invalid_certs(true).build(),
@@ -110,7 +102,10 @@ impl Api {
         );
         let (address, dir) = socket::address(path).context(unreachable.clone())?;
         // Without root certificates, so that it works on a machine that has none.
-        let client = builder().unix_socket(address).no_proxy().tls_certs_only([]);
+        let client = client_builder()
+            .unix_socket(address)
+            .no_proxy()
+            .tls_certs_only([]);
         Ok(Self {
             transport: Transport::Http {
                 client: client.build()?,
@@ -202,27 +197,18 @@ impl Api {
                     path,
                     body: body.into(),
                 };
-                match client.admin(target).call_api(request).await {
-                    Ok(response) => {
-                        let pb::CallApiResponse { status, body } = response.into_inner();
+                match client.call(target, request).await {
+                    Ok(pb::CallApiResponse { status, body }) => {
                         Ok((StatusCode::from_u16(status.try_into()?)?, body))
                     }
-                    Err(status)
-                        if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) =>
-                    {
-                        bail!("{target}: {}", client.why(&status))
+                    Err(error) if matches!(error.kind, Failure::Refused | Failure::Unsupported) => {
+                        bail!("{target}: {error}")
                     }
-                    Err(status) => bail!("{target}: {}{outcome}", client.why(&status)),
+                    Err(error) => bail!("{target}: {error}{outcome}"),
                 }
             }
         }
     }
-}
-
-fn builder() -> ClientBuilder {
-    // It fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    Client::builder().connect_timeout(CONNECT_TIMEOUT)
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use millrace_server_node::data_dir::socket_in;
 use url::Url;
 
 use super::api::{Api, Trust};
-use super::args::ReachArgs;
 use super::client::NO_TIMEOUT;
+use super::reach::{ReachArgs, Scope, own_socket};
 use crate::output;
 
 /// Time for one request, from connecting to the end of the response.
@@ -64,7 +64,8 @@ impl EndpointArgs {
     pub(super) async fn connect(&self, fallback: Fallback, env: &Env) -> anyhow::Result<Api> {
         let timeout = self.reach.timeout.unwrap_or(REQUEST_TIMEOUT);
         let can_open = |path: &Path| socket::is_served(path) || File::open(path).is_ok();
-        match self.route(fallback, can_open)? {
+        let settings = self.settings(fallback)?;
+        match self.route(&settings, fallback, can_open)? {
             Route::Url(url) => {
                 let trust = match &self.tls_ca {
                     Some(file) => Trust::Authority(file),
@@ -74,12 +75,38 @@ impl EndpointArgs {
                 Api::at_url(&url, self.token.as_deref(), trust, timeout)
             }
             Route::Socket(path) => Api::at_socket(&path, timeout),
-            Route::Cluster => Api::in_cluster(self.reach.client(env.clone(), NO_TIMEOUT)?, timeout).await,
+            Route::Cluster => {
+                let reach = self.reach.resolve(settings, Scope::AnyNode)?;
+                Api::in_cluster(self.reach.client_for(reach, env.clone(), NO_TIMEOUT)?, timeout).await
+            }
+        }
+    }
+
+    fn settings(&self, fallback: Fallback) -> Result<Settings, ConfigError> {
+        if self.url.is_some() {
+            return Ok(Settings::default());
+        }
+        // MILLRACE_CONFIG may be set for all users of a machine, and `usage` does not need the file.
+        let is_optional = fallback == Fallback::Url && self.reach.nodes.is_empty();
+        match self.reach.settings() {
+            Err(ConfigError::Unreadable { path, cause })
+                if is_optional && cause.kind() == ErrorKind::PermissionDenied =>
+            {
+                let path = path.display();
+                output::note(&format!("millrace: warning: ignoring {path}: {cause}\n"));
+                Ok(self.reach.overriding(Settings::default()))
+            }
+            settings => settings,
         }
     }
 
     /// `can_open` says whether this user can connect to a socket, or read a key.
-    fn route(&self, fallback: Fallback, can_open: impl Fn(&Path) -> bool) -> anyhow::Result<Route> {
+    fn route(
+        &self,
+        settings: &Settings,
+        fallback: Fallback,
+        can_open: impl Fn(&Path) -> bool,
+    ) -> anyhow::Result<Route> {
         let reach = &self.reach;
         if let Some(url) = &self.url {
             if reach.data_dir.is_some() || !reach.nodes.is_empty() {
@@ -93,27 +120,16 @@ impl EndpointArgs {
         if !reach.nodes.is_empty() {
             return Ok(Route::Cluster);
         }
-        let file = match reach.file() {
-            // MILLRACE_CONFIG may be set for all users of a machine, and `usage` does not need the file.
-            Err(ConfigError::Unreadable { path, cause })
-                if fallback == Fallback::Url && cause.kind() == ErrorKind::PermissionDenied =>
-            {
-                let path = path.display();
-                output::note(&format!("millrace: warning: ignoring {path}: {cause}\n"));
-                Settings::default()
-            }
-            file => file?,
-        };
         // A token limits what `usage` reports, so only an explicit --data-dir or --node takes its place.
         let has_settings = reach.config.is_some() || reach.own_data_dir.is_some();
         if fallback == Fallback::Url && (self.token.is_some() || !has_settings) {
-            return own_url(&file).map(Route::Url);
+            return own_url(settings).map(Route::Url);
         }
-        match reach.own_socket(&file) {
+        match own_socket(settings) {
             Some(path) if can_open(&path) => Ok(Route::Socket(path)),
-            _ if reach.key(&file).is_some_and(&can_open) => Ok(Route::Cluster),
+            _ if settings.cluster_tls_key.as_deref().is_some_and(&can_open) => Ok(Route::Cluster),
             Some(path) if fallback == Fallback::Socket => Ok(Route::Socket(path)),
-            _ => own_url(&file).map(Route::Url),
+            _ => own_url(settings).map(Route::Url),
         }
     }
 }
@@ -124,15 +140,18 @@ fn http_url(text: &str) -> Result<Url, String> {
     url.ok_or_else(|| "expected http://HOST:PORT or https://HOST:PORT".to_owned())
 }
 
+/// The address at which this machine reaches a node that listens on `listen`.
+pub fn reachable(listen: SocketAddr) -> SocketAddr {
+    match listen {
+        SocketAddr::V4(addr) if addr.ip().is_unspecified() => (Ipv4Addr::LOCALHOST, addr.port()).into(),
+        SocketAddr::V6(addr) if addr.ip().is_unspecified() => (Ipv6Addr::LOCALHOST, addr.port()).into(),
+        _ => listen,
+    }
+}
+
 /// The API of a node on this machine that has these settings.
 fn own_url(file: &Settings) -> anyhow::Result<Url> {
-    let mut addr = file.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
-    if addr.ip().is_unspecified() {
-        addr.set_ip(match addr {
-            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-        });
-    }
+    let addr = reachable(file.http_addr.unwrap_or(HTTP_ADDR_DEFAULT));
     let has_tls = file.tls_cert.is_some() || file.tls_self == Some(true);
     let scheme = if has_tls { "https" } else { "http" };
     Ok(format!("{scheme}://{addr}").parse()?)
@@ -149,7 +168,10 @@ mod tests {
     /// The routes of `token` and of `usage`, while a node runs on the directory `/up`.
     fn routes(args: &EndpointArgs) -> [Route; 2] {
         let is_served = |path: &Path| path.starts_with("/up");
-        [Fallback::Socket, Fallback::Url].map(|fallback| args.route(fallback, is_served).unwrap())
+        [Fallback::Socket, Fallback::Url].map(|fallback| {
+            let settings = args.settings(fallback).unwrap();
+            args.route(&settings, fallback, is_served).unwrap()
+        })
     }
 
     #[test]

@@ -8,11 +8,11 @@
 //!  millrace token, usage ─► endpoint ─► api ═══► the HTTP API: at a URL, a node's socket, or through the service
 //! ```
 //!
-//! - [`client`] finds a node that answers, and through it the leader. `verdict` says what the answers mean for the
+//! - `client` finds a node that answers, and through it the leader. `status` says what the answers mean for the
 //!   cluster.
-//! - [`service`] answers on every node, from the moment at which the node knows who it is.
+//! - `service` answers on every node, from the moment at which the node knows who it is.
 //! - [`inspect`] prints stored objects.
-//! - [`args::ReachArgs`] has the connection options of all commands. [`endpoint`] adds those for the HTTP API.
+//! - [`reach::ReachArgs`] has the connection options of all commands. [`endpoint`] adds those for the HTTP API.
 //!
 //! An operator must name the cluster and, with TLS, have a certificate of its authority. At the socket in a data
 //! directory, the permissions of the file decide.
@@ -23,6 +23,7 @@ pub mod command;
 pub mod endpoint;
 pub mod inspect;
 pub mod progress;
+pub mod reach;
 pub mod recover;
 mod render;
 pub mod restore;
@@ -32,4 +33,4 @@ pub mod token;
 pub mod top;
 pub mod usage;
 
-pub use millrace_server_node::admin::*;
+use millrace_server_node::admin::{client, pb, service, status};

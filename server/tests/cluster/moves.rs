@@ -10,8 +10,7 @@ use bytesize::ByteSize;
 use futures::future::{join, join_all, join4};
 use millrace_api::batch::AppendBatch;
 use millrace_api::name::StreamName;
-use millrace_server_node::admin::args::Reach;
-use millrace_server_node::admin::client::Client;
+use millrace_server_node::admin::client::{Client, Reach};
 use millrace_server_node::admin::pb::{ListMovesRequest, moved_stream::Outcome};
 use millrace_server_node::config::{CLUSTER_NAME_DEFAULT, Role, Settings};
 use millrace_server_service::operations::types::ReadEvent;
@@ -304,8 +303,8 @@ async fn full_channels_get_another_one_that_takes_streams_from_them() {
         tls: None,
     };
     let client = Client::new(reach, cell.guest(Role::Frontend).env, PATIENCE).expect("a client");
-    let listed = client.admin(&leader).list_moves(ListMovesRequest {}).await;
-    let moves = listed.expect("a list").into_inner().moves;
+    let listed = client.ask(&leader, ListMovesRequest {}).await;
+    let moves = listed.expect("a list").moves;
     let created = moves.iter().find(|it| it.outcome == Some(Outcome::Created(true)));
     assert_eq!(created.expect("it says so").why, "all standard channels are full");
     cell.stop_all().await;

@@ -1,26 +1,15 @@
 //! The admin service that every node of a cluster offers on its cluster port and a standalone node at the socket in its
 //! data directory, and its client.
 
-pub mod args;
-mod audited;
-mod backup;
-mod caches;
-mod check;
 pub mod client;
-pub mod failure;
-pub mod maintenance;
-mod moves;
-mod reach;
-pub mod relay;
-mod retire;
+mod json;
 mod security;
 pub mod service;
+pub mod status;
 pub mod top;
-pub mod verdict;
-pub(crate) mod view;
-mod zones;
 
-pub use self::view::state_name;
+/// Encoded bytes of a response. A page of streams with the longest names is shorter.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The generated messages and services.
 #[allow(clippy::all)]

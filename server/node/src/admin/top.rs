@@ -37,9 +37,14 @@ pub(super) fn answer(traffic: &Traffic, request: pb::TopRequest) -> Result<pb::T
     })
 }
 
-/// The rates in an answer.
-pub fn rates(answer: pb::TopResponse) -> ByMeasure<Estimates> {
-    [answer.appended, answer.read, answer.requests].map(|rates| decode(rates.unwrap_or_default()))
+/// Adds the rates of one node to `sums`.
+pub fn add_rates(sums: &mut ByMeasure<Estimates>, answer: pb::TopResponse) {
+    for (sum, rates) in sums
+        .iter_mut()
+        .zip([answer.appended, answer.read, answer.requests])
+    {
+        sum.add(&decode(rates.unwrap_or_default()));
+    }
 }
 
 fn encode(rates: Estimates) -> pb::TopRates {

@@ -30,10 +30,9 @@ use millrace_server_cluster::ownership::ClassLimits;
 use millrace_server_cluster::ownership::ExitReason;
 use millrace_server_cluster::ownership::Ownership;
 use millrace_server_cluster::ownership::Parts;
-use millrace_server_cluster::registration::Registration;
+use millrace_server_cluster::ownership::Registration;
 use millrace_server_cluster::registration::Registrations;
 use millrace_server_cluster::registration::incarnation_before;
-use millrace_server_stores::cell::Cell;
 use millrace_server_stores::class_is_there;
 use tokio::sync::watch;
 use tokio::task::JoinError;
@@ -42,8 +41,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::maintenance::Maintenance;
 use crate::admin::service::AdminParts;
+use crate::admin::service::maintenance::Maintenance;
 use crate::config::NodeConfig;
 use crate::node::membership::{Member, Membership};
 use crate::node::{Components, NodeError, Stops, ZONES_PATIENCE, waiting};
@@ -150,7 +149,7 @@ impl Components<'_> {
 
     /// What the admin service answers with, in a cluster and on a standalone node.
     pub fn admin_parts(&self, control: Option<Control>, moves: MoveLog) -> AdminParts {
-        let cell = Cell::new(&self.context.meta, &self.stores);
+        let cell = self.stores.cell(&self.context.meta);
         AdminParts {
             control,
             relay: OnceLock::new(),

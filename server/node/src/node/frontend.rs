@@ -18,8 +18,7 @@ use millrace_server_cluster::removal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::args::Reach;
-use crate::admin::client::Client;
+use crate::admin::client::{Client, NO_TIMEOUT, QUERY_TIMEOUT, Reach};
 use crate::admin::pb;
 use crate::config::{ClusterConfig, Role};
 use crate::node::membership::Membership;
@@ -33,8 +32,6 @@ const WARNS_AFTER: Duration = Duration::from_secs(3);
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a node that stops tries to leave the group. Otherwise the leader removes it later.
 const LEAVES_WITHIN: Duration = Duration::from_secs(10);
-/// Longer than any node waits for its cluster.
-const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A frontend or worker that is not in the group yet.
 pub struct Joining {
@@ -48,13 +45,9 @@ impl Joining {
     /// `None` for other nodes.
     pub fn of(config: &ClusterConfig, env: &Env) -> Option<Self> {
         let members = config.joins.clone()?;
-        let reach = Reach {
-            cluster: config.name.clone(),
-            nodes: members.clone(),
-            tls: config.tls.clone(),
-        };
+        let reach = Reach::peers(config, members.clone());
         // An error: the files cannot be read, which ends the start with a message of its own.
-        let client = Client::new(reach, env.clone(), FOR_EVER).ok()?;
+        let client = Client::new(reach, env.clone(), NO_TIMEOUT).ok()?;
         let request = pb::AddRequest {
             node: config.node.0,
             address: config.cluster_advertise.clone(),
@@ -102,14 +95,11 @@ impl Joining {
             if slot.member().is_some_and(|meta| !meta.members().is_empty()) {
                 return;
             }
-            let request = self.request.clone();
-            let asked = self
-                .client
-                .look_at(member, async |mut admin| admin.add(request).await);
-            match asked.await {
-                Ok(_) => return,
-                Err(status) => {
-                    let why = self.client.why(&status);
+            let deadline = Instant::now() + QUERY_TIMEOUT;
+            match self.client.add(deadline, member, &self.request).await {
+                Ok(()) => return,
+                Err(error) => {
+                    let why = error.to_string();
                     if why != told && began.elapsed() >= WARNS_AFTER {
                         tracing::warn!(member, why, "failed to join the cluster; will retry");
                         told = why;

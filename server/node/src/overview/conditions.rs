@@ -1,12 +1,24 @@
 //! The conditions of the whole cell, each with its remedy.
 
 use millrace_server_base::lifecycle::condition::{CHANNEL_UNSERVED, MEMBER_SILENT, NO_LEASE};
+use serde::Serialize;
 
-use super::report::Condition;
-use crate::admin::pb::{self, State};
-use crate::admin::verdict::Verdict;
+use crate::admin::pb;
+use crate::admin::status::Verdict;
 
 const UNKNOWN: &str = "A newer release reports this condition. See its troubleshooting page.";
+
+#[derive(Debug, Serialize)]
+pub struct Condition {
+    pub name: String,
+    /// `None` if it concerns the whole cell, or a cache.
+    pub node: Option<String>,
+    pub why: String,
+    /// Commands and settings are in backticks.
+    pub remedy: &'static str,
+    /// Whether the cell is unhealthy while it lasts.
+    pub degrades: bool,
+}
 
 /// Those that degrade the cell come first. Nodes do not report what the description itself shows, so that is added here.
 pub fn of(cell: &pb::DescribeResponse, verdict: &Verdict) -> Vec<Condition> {
@@ -31,8 +43,8 @@ pub fn of(cell: &pb::DescribeResponse, verdict: &Verdict) -> Vec<Condition> {
         add(CHANNEL_UNSERVED.name, None, why, true);
     }
     for node in cell.nodes.iter().filter(|node| node.member) {
-        let is_needed = !node.frontend && !node.worker;
-        if is_silent(node) {
+        let is_needed = !node.is_transient();
+        if node.is_unreachable() {
             let why = "the leader cannot reach this node".into();
             add(
                 MEMBER_SILENT.name,
@@ -62,10 +74,6 @@ pub fn of(cell: &pb::DescribeResponse, verdict: &Verdict) -> Vec<Condition> {
     }
     found.sort_by_key(|condition| !condition.degrades);
     found
-}
-
-pub fn is_silent(node: &pb::Node) -> bool {
-    matches!(node.state(), State::Silent | State::Expired) || node.answers == Some(false)
 }
 
 fn remedy(name: &str) -> &'static str {
@@ -128,6 +136,7 @@ mod tests {
     use millrace_server_base::lifecycle::condition::RULES;
 
     use super::*;
+    use crate::admin::pb::State;
 
     #[test]
     fn every_condition_has_a_remedy() {

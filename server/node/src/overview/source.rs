@@ -4,19 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use futures::future::join_all;
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
 use millrace_server_base::top::Kind;
 use tokio::time::Instant;
-use tonic::{Request, Status};
+use tonic::Request;
 
-use super::conditions::is_silent;
-use crate::admin::args::Reach;
-use crate::admin::client::{Client, Seen};
+use crate::admin::client::{CallError, Client, Failure, Reach};
 use crate::admin::pb::{self, admin_server::Admin};
 use crate::admin::service::AdminService;
+use crate::admin::status::ClusterStatus;
 use crate::admin::top;
 use crate::config::ClusterConfig;
 
@@ -26,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 const RATE_SPAN_MAX: Duration = Duration::from_secs(30);
 
 pub struct Answers {
-    pub seen: Seen,
+    pub status: ClusterStatus,
     pub channels: Vec<pb::Channel>,
     pub zones: Vec<pb::Zone>,
     pub moves: Vec<pb::MovedStream>,
@@ -51,11 +49,7 @@ impl Source {
             Self::Cluster(config, meta) => {
                 let members = meta.members().into_iter();
                 let asked = members.filter(|member| member.voter || member.node == config.node);
-                let reach = Reach {
-                    cluster: config.name.clone(),
-                    nodes: asked.map(|member| member.address).collect(),
-                    tls: config.tls.clone(),
-                };
+                let reach = Reach::peers(config, asked.map(|member| member.address).collect());
                 ask_cluster(&Client::new(reach, env.clone(), TIMEOUT)?).await
             }
         }
@@ -83,7 +77,7 @@ async fn ask_locally(admin: &AdminService, totals: &mut Totals) -> anyhow::Resul
     let moves = admin.list_moves(Request::new(pb::ListMovesRequest {}));
     let top = admin.top(Request::new(top::request(Kind::Streams)));
     Ok(Answers {
-        seen: Seen::new([(String::new(), described)].into(), BTreeMap::new()).context("no answer")?,
+        status: ClusterStatus::reported_by("", described),
         channels,
         zones: zones.await?.into_inner().zones,
         moves: moves.await?.into_inner().moves,
@@ -93,18 +87,11 @@ async fn ask_locally(admin: &AdminService, totals: &mut Totals) -> anyhow::Resul
 }
 
 async fn ask_cluster(client: &Client) -> anyhow::Result<Answers> {
-    let seen = client.look().await?;
-    let channels = client.look_at(seen.address(), |mut admin| async move {
-        admin.list_channels(pb::ListChannelsRequest::default()).await
-    });
-    let zones = client.look_at(seen.address(), |mut admin| async move {
-        admin.list_zones(pb::ListZonesRequest::default()).await
-    });
-    let moves = client.look_at(seen.address(), |mut admin| async move {
-        admin.list_moves(pb::ListMovesRequest {}).await
-    });
-    let members = seen.best().nodes.iter().filter(|node| node.member);
-    let tops = join_all(members.map(|node| traffic_of(client, node)));
+    let status = client.status().await?;
+    let channels = client.query(status.address(), pb::ListChannelsRequest::default());
+    let zones = client.query(status.address(), pb::ListZonesRequest::default());
+    let moves = client.query(status.address(), pb::ListMovesRequest {});
+    let tops = join_all(status.members().map(|node| traffic_of(client, node)));
     let (channels, zones, moves, tops) = tokio::join!(channels, zones, moves, tops);
     let mut failures = Vec::new();
     let tops = tops
@@ -116,26 +103,25 @@ async fn ask_cluster(client: &Client) -> anyhow::Result<Answers> {
         zones: or_noted(zones, "The list of zones", &mut failures).zones,
         moves: or_noted(moves, "The list of moves", &mut failures).moves,
         failures,
-        seen,
+        status,
     })
 }
 
 /// A silent node is not asked, because every report would wait for its timeout.
-async fn traffic_of(client: &Client, node: &pb::Node) -> (u64, Result<pb::TopResponse, Status>) {
-    if is_silent(node) {
-        return (node.node, Err(Status::unavailable("the node is unreachable")));
+async fn traffic_of(client: &Client, node: &pb::Node) -> (u64, Result<pb::TopResponse, CallError>) {
+    if node.is_unreachable() {
+        let error = CallError::new(Failure::Transient, "the node is unreachable");
+        return (node.node, Err(error));
     }
-    let top = client.look_at(&node.cluster_address, |mut admin| async move {
-        admin.top(top::request(Kind::Streams)).await
-    });
+    let top = client.query(&node.cluster_address, top::request(Kind::Streams));
     (node.node, top.await)
 }
 
-fn or_noted<T: Default>(answer: Result<T, Status>, what: &str, failures: &mut Vec<String>) -> T {
-    answer.unwrap_or_else(|status| {
-        let why = match status.code() {
-            tonic::Code::Unimplemented => "the node runs an earlier release".into(),
-            _ => crate::admin::client::said(&status),
+fn or_noted<T: Default>(answer: Result<T, CallError>, what: &str, failures: &mut Vec<String>) -> T {
+    answer.unwrap_or_else(|error| {
+        let why = match error.kind {
+            Failure::Unsupported => "the node runs an earlier release",
+            _ => &error.message,
         };
         failures.push(format!("{what} is missing: {why}"));
         T::default()

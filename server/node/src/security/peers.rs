@@ -15,8 +15,7 @@ use millrace_server_base::env::Env;
 use tokio::time::sleep;
 
 use super::{SecurityError, has_had_tokens};
-use crate::admin::args::Reach;
-use crate::admin::client::Client;
+use crate::admin::client::{Client, Reach};
 use crate::config::ClusterConfig;
 
 /// For one round of questions.
@@ -57,11 +56,7 @@ async fn answers(
         if voters.is_empty() {
             return Ok(Vec::new());
         }
-        let reach = Reach {
-            cluster: cluster.name.clone(),
-            nodes: voters.clone(),
-            tls: cluster.tls.clone(),
-        };
+        let reach = Reach::peers(cluster, voters.clone());
         let client = Client::new(reach, env.clone(), TIMEOUT).map_err(failed)?;
         let asked: Vec<_> = voters.iter().map(|address| client.describe(address)).collect();
         let (mut answers, mut cause) = (Vec::new(), String::new());
@@ -71,7 +66,7 @@ async fn answers(
                     let told = answer.configured_security.map(|told| told.settings());
                     answers.push(told.transpose().map_err(failed)?);
                 }
-                Err(status) => cause = client.why(&status),
+                Err(error) => cause = error.to_string(),
             }
         }
         if !answers.is_empty() {

@@ -31,7 +31,11 @@ const SERVER_CRATES: [&str; 7] = [
 ];
 
 /// Module paths of earlier releases, and where those modules are now. The first match applies.
-const MOVED_MODULES: [(&str, &str); 6] = [
+const MOVED_MODULES: [(&str, &str); 7] = [
+    (
+        "millrace_server_node::admin::retire",
+        "millrace_server_node::admin::service::retire",
+    ),
     ("millrace_server_channel::channel", "millrace_server_channel"),
     ("millrace_server_cluster::cluster", "millrace_server_cluster"),
     ("millrace_server_protocols::frontend", "millrace_server_protocols"),

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use millrace_server_backup::format::BackupId;
 use millrace_server_base::env::Env;
 
-use crate::admin::args::ReachArgs;
+use crate::admin::reach::ReachArgs;
 use crate::times;
 
 /// Take, list, verify and prune backups

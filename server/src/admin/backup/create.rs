@@ -9,30 +9,33 @@ use millrace_server_base::env::Env;
 use millrace_server_stores::redacted;
 use serde_json::json;
 use tokio::time::timeout_at;
-use tonic::{Code, Status, Streaming};
+use tonic::Code;
 
 use super::console::{Console, count, size};
-use crate::admin::args::ReachArgs;
-use crate::admin::client::{Client, NO_TIMEOUT};
+use crate::admin::client::{CallError, Failure, NO_TIMEOUT};
 use crate::admin::pb;
 use crate::admin::pb::backup_event::Event;
+use crate::admin::reach::{ReachArgs, Scope};
 
-pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
+pub async fn run(url: &str, args: &ReachArgs, env: Env) -> anyhow::Result<()> {
     if url.starts_with('/') {
         bail!("--to must be a URL; for this directory, use file://{url}");
     }
     if !url.contains(':') {
         bail!("--to must be a URL such as file:///DIR or s3://BUCKET/PREFIX (got {url:?})");
     }
-    let console = Console::new(reach.json);
-    let mut reach = reach.clone();
+    let console = Console::new(args.json);
+    let is_directory = url.starts_with("file:");
     // A directory means this machine's. Another node must not step in, even if this one is down.
-    if url.starts_with("file:") && reach.nodes.is_empty() && reach.data_dir.is_none() {
-        reach.nodes = reach.own_address()?.into_iter().collect();
-    }
-    let client = reach.client(env, NO_TIMEOUT)?;
+    let scope = if is_directory {
+        Scope::OwnNode
+    } else {
+        Scope::AnyNode
+    };
+    let reach = args.resolve(args.settings()?, scope)?;
+    let client = args.client_for(reach.clone(), env, NO_TIMEOUT)?;
     let first = client.first().await?;
-    if url.starts_with("file:") && reach.resolve()?.nodes.len() > 1 {
+    if is_directory && reach.nodes.len() > 1 {
         console.note(&format!(
             "warning: the directory is on {first}, the first node that answered; choose one with --node"
         ));
@@ -40,25 +43,22 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
     let mut address = first.clone();
     // On the leader it waits for a scheduled backup, whose prune could otherwise give it up. A directory is on the node
     // that the operator named.
-    if !url.starts_with("file:") {
-        let seen = client.look().await?;
-        if seen.has_leader() {
-            address = seen.address().to_owned();
+    if !is_directory {
+        let status = client.status().await?;
+        if status.has_leader() {
+            address = status.address().to_owned();
         }
     }
-    let mut started = start(&client, &address, url).await;
-    if address != first
-        && started
-            .as_ref()
-            .is_err_and(|status| status.code() == Code::Unimplemented)
-    {
+    let request = pb::CreateBackupRequest { url: url.to_owned() };
+    let mut started = client.ask(&address, request.clone()).await;
+    if address != first && matches!(&started, Err(error) if error.kind == Failure::Unsupported) {
         address = first;
-        started = start(&client, &address, url).await;
+        started = client.ask(&address, request).await;
     }
-    let failed = |status: Status| match status.code() {
-        Code::Unimplemented => anyhow!("{address}: this node's release cannot take backups; upgrade it"),
-        _ if client.is_standalone() => anyhow!("{}", client.why(&status)),
-        _ => anyhow!("{address}: {}", client.why(&status)),
+    let failed = |error: CallError| match error.kind {
+        Failure::Unsupported => anyhow!("{address}: this node's release cannot take backups; upgrade it"),
+        _ if client.is_standalone() => error.into(),
+        _ => anyhow!("{address}: {error}"),
     };
     let mut events = started.map_err(failed)?;
     let mut waits = 0;
@@ -76,7 +76,7 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
                 status.message()
             );
         }
-        let Some(event) = event.map_err(failed)? else {
+        let Some(event) = event.map_err(|status| failed(client.error(&status)))? else {
             bail!("the node did not report the end of the backup; check `millrace backup list --from URL`");
         };
         match event.event {
@@ -90,7 +90,7 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
             Some(Event::Progress(progress)) => console.progress(&progress_line(&progress)),
             Some(Event::Created(created)) => {
                 let mut place = redacted(url);
-                if url.starts_with("file:") && !client.is_standalone() {
+                if is_directory && !client.is_standalone() {
                     place += &format!(" on node {}", created.node);
                 }
                 return print(&console, &created, &place);
@@ -99,12 +99,6 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
             None => {}
         }
     }
-}
-
-async fn start(client: &Client, address: &str, url: &str) -> Result<Streaming<pb::BackupEvent>, Status> {
-    let request = pb::CreateBackupRequest { url: url.to_owned() };
-    let call = async |mut admin: pb::admin_client::AdminClient<_>| admin.create_backup(request).await;
-    client.ask(address, call).await
 }
 
 fn progress_line(progress: &pb::BackupProgress) -> String {

@@ -15,20 +15,12 @@ impl Session {
     pub(super) async fn check(&mut self) -> anyhow::Result<bool> {
         self.progress
             .say("computing the metadata checksum on every replica");
-        let compared = self.retry("comparing replicas", |mut admin| async move {
-            admin
-                .compare_state(pb::CompareStateRequest { reads_sums: true })
-                .await
-        });
+        let compared = self.retry("comparing replicas", pb::CompareStateRequest { reads_sums: true });
         let compared = compared.await?;
         let (index, checksum) = (compared.index, compared.checksum);
-        let seen = self.led().await?;
+        let status = self.led().await?;
         // Frontends and workers may be about to go.
-        let members = seen
-            .best()
-            .nodes
-            .iter()
-            .filter(|node| node.member && !node.frontend && !node.worker);
+        let members = status.members().filter(|node| !node.is_transient());
         let members: BTreeMap<u64, String> = members
             .map(|node| (node.node, node.cluster_address.clone()))
             .collect();
@@ -79,11 +71,11 @@ impl Session {
                     Ok(answer) => {
                         silent.insert(*node, format!("its address is in use by node {}", answer.node));
                     }
-                    Err(status) => {
+                    Err(error) => {
                         let failed = attempts.entry(*node).or_insert(0);
                         *failed += 1;
                         hope |= *failed < ATTEMPTS_MAX;
-                        silent.insert(*node, self.client.why(&status));
+                        silent.insert(*node, error.to_string());
                     }
                 }
             }

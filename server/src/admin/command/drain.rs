@@ -3,52 +3,48 @@
 use anyhow::bail;
 use serde_json::json;
 
-use super::{Session, again};
-use crate::admin::client::Seen;
+use super::Session;
+use crate::admin::client::Failure;
 use crate::admin::pb::{self, State};
+use crate::admin::status::ClusterStatus;
 
 impl Session {
-    pub(super) async fn drain(&mut self, node: u64) -> anyhow::Result<bool> {
+    pub(super) async fn drain(&mut self, node: u64) -> anyhow::Result<()> {
         self.empty(node).await?;
         let text = format!(
             "node {node} is drained and owns no channels. To undo this, run `millrace cluster resume \
              {node}` or restart the node\n"
         );
-        self.print(&json!({"node": node, "state": "draining", "channels": 0}), &text)?;
-        Ok(true)
+        self.print(&json!({"node": node, "state": "draining", "channels": 0}), &text)
     }
 
     /// Waits until the node owns nothing and does not lead.
     pub(super) async fn empty(&mut self, node: u64) -> anyhow::Result<()> {
-        let seen = self.led().await?;
-        self.member(&seen, node)?;
-        if !has_heir(&seen, node) {
+        let status = self.led().await?;
+        self.member(&status, node)?;
+        if !has_heir(&status, node) {
             bail!(
                 "cannot drain node {node}: no other live node can take over its channels (workers do not count)"
             );
         }
         // The leader's view may be from before a restart, which ends a drain.
-        if seen
+        if status
             .node(node)
             .is_some_and(|known| known.state() == State::Draining)
         {
-            self.set_aside(&seen, node, true).await?;
+            self.set_aside(&status, node, true).await?;
         }
         loop {
-            let seen = self.led().await?;
-            let Some(known) = seen.node(node) else {
+            let status = self.led().await?;
+            let Some(known) = status.node(node) else {
                 bail!("node {node} is no longer a member of the cluster");
             };
             if known.state() != State::Draining {
                 // Repeated, because a node that was restarted meanwhile has forgotten it.
-                self.set_aside(&seen, node, true).await?;
+                self.set_aside(&status, node, true).await?;
             }
-            let others_vote = seen
-                .best()
-                .nodes
-                .iter()
-                .any(|other| other.voter && other.node != node);
-            let leads = seen.best().node == node && others_vote;
+            let others_vote = status.members().any(|other| other.voter && other.node != node);
+            let leads = status.best().node == node && others_vote;
             if leads {
                 self.progress
                     .say(&format!("transferring leadership away from node {node}"));
@@ -65,13 +61,17 @@ impl Session {
         }
     }
 
-    pub(super) async fn resume(&mut self, node: u64) -> anyhow::Result<bool> {
+    pub(super) async fn resume(&mut self, node: u64) -> anyhow::Result<()> {
         loop {
-            let seen = self.led().await?;
-            self.member(&seen, node)?;
+            let status = self.led().await?;
+            self.member(&status, node)?;
             // The node is asked in any case: a new leader of 030deb2 shows a drained node as alive until it hears of it.
-            let told = self.set_aside(&seen, node, false).await?;
-            if told && seen.node(node).is_some_and(|known| known.state() == State::Alive) {
+            let told = self.set_aside(&status, node, false).await?;
+            if told
+                && status
+                    .node(node)
+                    .is_some_and(|known| known.state() == State::Alive)
+            {
                 break;
             }
             self.wait(&format!(
@@ -80,26 +80,19 @@ impl Session {
             .await?;
         }
         let text = format!("node {node} has resumed and is not drained\n");
-        self.print(&json!({"node": node, "state": "alive"}), &text)?;
-        Ok(true)
+        self.print(&json!({"node": node, "state": "alive"}), &text)
     }
 
     /// Asks the node itself to be cordoned, or no longer. If it does not answer and may be alive, this only waits: the
     /// caller looks at the cluster again, and so notices when the node expires. Returns whether it answered.
-    async fn set_aside(&mut self, seen: &Seen, node: u64, aside: bool) -> anyhow::Result<bool> {
-        let address = self.member(seen, node)?;
+    async fn set_aside(&mut self, status: &ClusterStatus, node: u64, aside: bool) -> anyhow::Result<bool> {
+        let address = self.member(status, node)?;
         let request = pb::SetAsideRequest { node, aside };
-        let asked = self
-            .client
-            .ask(&address, async |mut admin| admin.set_aside(request).await);
-        let Err(status) = asked.await else {
+        let Err(error) = self.client.ask(&address, request).await else {
             return Ok(true);
         };
-        let failed = format!(
-            "request to node {node} at {address} failed: {}",
-            self.client.why(&status)
-        );
-        if again(&status) && lives(seen, node) {
+        let failed = format!("request to node {node} at {address} failed: {error}");
+        if error.kind == Failure::Transient && lives(status, node) {
             return self.wait(&failed).await.map(|()| false);
         }
         bail!("{failed}. To take the node out of service, stop it: other nodes will take over its channels")
@@ -107,15 +100,15 @@ impl Session {
 }
 
 /// Whether the node is alive, or may be: a leader that has just begun does not know yet.
-pub(super) fn lives(seen: &Seen, node: u64) -> bool {
-    let known = seen.node(node);
+pub(super) fn lives(status: &ClusterStatus, node: u64) -> bool {
+    let known = status.node(node);
     known.is_some_and(|known| matches!(known.state(), State::Alive | State::Draining | State::Unknown))
 }
 
 /// Whether another node can take channels. Workers do not count, because all of them may leave.
-fn has_heir(seen: &Seen, node: u64) -> bool {
+fn has_heir(status: &ClusterStatus, node: u64) -> bool {
     let may_take = |other: &pb::Node| matches!(other.state(), State::Alive | State::Unknown);
-    seen.best().nodes.iter().any(|other| {
-        other.node != node && other.member && !other.frontend && !other.worker && may_take(other)
-    })
+    status
+        .members()
+        .any(|other| other.node != node && !other.is_transient() && may_take(other))
 }

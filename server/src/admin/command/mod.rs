@@ -1,5 +1,6 @@
 //! `millrace cluster`: asks nodes, and prints their answers.
 
+pub mod args;
 mod check;
 mod drain;
 mod look;
@@ -12,7 +13,6 @@ mod status;
 mod upgrade;
 mod zones;
 
-use std::future::Future;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -20,12 +20,11 @@ use millrace_api::printable;
 use millrace_server_base::env::Env;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Response, Status};
 
-use super::args::{ClusterArgs, ClusterCommand, SecurityCommand, UpgradeCommand, ZonesCommand};
-use super::client::{Client, NO_TIMEOUT, Seen};
-use super::pb::admin_client::AdminClient;
+use self::args::{ClusterArgs, ClusterCommand, SecurityCommand, UpgradeCommand, ZonesCommand};
+use super::client::{Call, Client, Failure, NO_TIMEOUT};
 use super::progress::Progress;
+use super::status::ClusterStatus;
 use crate::output;
 
 /// Time for commands that are answered at once.
@@ -59,7 +58,7 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
         progress: Progress::new(),
     };
     match args.command {
-        ClusterCommand::Status => session.status().await,
+        ClusterCommand::Status => return session.status().await,
         ClusterCommand::Nodes { all } => session.nodes(all).await,
         ClusterCommand::Channels { all } => session.channels(all).await,
         ClusterCommand::Retire { channel } => session.retire(channel).await,
@@ -98,8 +97,9 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
         ClusterCommand::Security {
             command: Some(SecurityCommand::Apply),
         } => session.apply_security().await,
-        ClusterCommand::Check => session.check().await,
-    }
+        ClusterCommand::Check => return session.check().await,
+    }?;
+    Ok(true)
 }
 
 struct Session {
@@ -120,15 +120,11 @@ impl Session {
     }
 
     /// The answer of the leader. Waits for one until the command's deadline.
-    async fn led(&mut self) -> anyhow::Result<Seen> {
+    async fn led(&mut self) -> anyhow::Result<ClusterStatus> {
         loop {
-            let seen = self.client.look().await;
-            match seen {
-                Ok(seen) if seen.has_leader() => return Ok(seen),
-                Ok(seen) => {
-                    let verdict = super::verdict::verdict(&seen);
-                    self.wait(&verdict.to_string()).await?;
-                }
+            match self.client.status().await {
+                Ok(status) if status.has_leader() => return Ok(status),
+                Ok(status) => self.wait(&status.verdict().to_string()).await?,
                 // Nodes that answered a moment ago may be back soon.
                 Err(_) if self.client.has_seen() => self.wait("all nodes have stopped responding").await?,
                 Err(error) => return Err(error),
@@ -148,44 +144,28 @@ impl Session {
 
     /// Repeats a request to the leader until it is done or refused, or until the deadline. The request must be
     /// repeatable.
-    async fn retry<T, F>(
-        &mut self,
-        what: &str,
-        call: impl Fn(AdminClient<millrace_raft::grpc::Channel>) -> F,
-    ) -> anyhow::Result<T>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+    async fn retry<C: Call>(&mut self, what: &str, request: C) -> anyhow::Result<C::Response> {
         let mut outcome = "";
         loop {
-            let seen = self.led().await?;
-            match self.client.ask(seen.address(), &call).await {
+            let status = self.led().await?;
+            match self.client.ask(status.address(), request.clone()).await {
                 Ok(answer) => return Ok(answer),
-                Err(status) if again(&status) => {
+                Err(error) if error.kind == Failure::Transient => {
                     outcome = "; an earlier attempt may have been applied";
-                    let why = self.client.why(&status);
-                    self.wait(&format!("{what}: {why}")).await?;
+                    self.wait(&format!("{what}: {error}")).await?;
                 }
-                Err(status) => bail!("{what}: {}{outcome}", self.client.why(&status)),
+                Err(error) => bail!("{what}: {error}{outcome}"),
             }
         }
     }
 
     /// The cluster address of a node that must be a member.
-    fn member(&self, seen: &Seen, node: u64) -> anyhow::Result<String> {
-        match seen.node(node) {
+    fn member(&self, status: &ClusterStatus, node: u64) -> anyhow::Result<String> {
+        match status.node(node) {
             Some(known) if known.member => Ok(known.cluster_address.clone()),
             _ => bail!(
                 "node {node} is not a member of the cluster; list the members with `millrace cluster nodes`"
             ),
         }
     }
-}
-
-/// Whether the same request may succeed a moment later. All of these requests may be repeated, whatever became of them.
-fn again(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
-    )
 }

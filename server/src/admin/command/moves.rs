@@ -5,18 +5,15 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::Session;
-use crate::admin::pb;
-use crate::admin::render::{self, MoveJson};
+use crate::admin::{pb, render};
 
 impl Session {
-    pub(super) async fn moves(&mut self) -> anyhow::Result<bool> {
-        let request = pb::ListMovesRequest {};
-        let listed = self.retry("listing stream moves", |mut admin| async move {
-            admin.list_moves(request).await
-        });
-        let moves: Vec<MoveJson> = listed.await?.moves.into_iter().map(MoveJson::from).collect();
-        self.print(&moves, &render::moves(&moves))?;
-        Ok(true)
+    pub(super) async fn moves(&mut self) -> anyhow::Result<()> {
+        let listed = self
+            .retry("listing stream moves", pb::ListMovesRequest {})
+            .await?;
+        let (json, text) = render::moves(&listed.moves);
+        self.print(&json, &text)
     }
 
     pub(super) async fn move_stream(
@@ -24,7 +21,7 @@ impl Session {
         basin: String,
         stream: String,
         channel: u32,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<()> {
         let what = format!("moving stream {stream:?}");
         let request = pb::MoveStreamRequest {
             basin,
@@ -32,12 +29,7 @@ impl Session {
             channel,
         };
         // Asked again, it finds the stream on the other channel.
-        let moved = self
-            .retry(&what, |mut admin| {
-                let request = request.clone();
-                async move { admin.move_stream(request).await }
-            })
-            .await?;
+        let moved = self.retry(&what, request).await?;
         let pause = Duration::from_micros(moved.stood_still_us);
         let text = if moved.from == channel {
             format!("stream {stream:?} is on channel {channel}\n")
@@ -50,7 +42,6 @@ impl Session {
         let json = json!({
             "stream": stream, "from": moved.from, "to": channel, "stood_still_ms": pause.as_secs_f64() * 1000.0,
         });
-        self.print(&json, &text)?;
-        Ok(true)
+        self.print(&json, &text)
     }
 }

@@ -6,16 +6,17 @@ use anyhow::{Context, anyhow, bail};
 use futures::future::join_all;
 use millrace_api::config::StorageClass;
 use millrace_server_node::config::zone_numbers;
+use millrace_server_node::json_object;
 use millrace_server_stores::location::Location;
 use millrace_server_stores::replace::ReplaceError;
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 use super::Session;
 use super::drain::lives;
 use super::zones::MemberView;
-use crate::admin::client::Seen;
+use crate::admin::client::{CallError, Failure};
 use crate::admin::pb::{self, State};
+use crate::admin::status::ClusterStatus;
 
 /// A node of an earlier release calls a new store blank until its next look, which is sooner than this.
 const BLANK_FOR: Duration = Duration::from_secs(15);
@@ -27,14 +28,6 @@ struct Accepted {
     generation: String,
     /// The request has replaced another one.
     is_new: bool,
-}
-
-/// `zones replace --json`, once it is safe.
-#[derive(serde::Serialize)]
-struct Replaced {
-    zone: u32,
-    generation: String,
-    store: String,
 }
 
 /// How far a replacement is.
@@ -55,18 +48,18 @@ impl Session {
         zone: u32,
         url: Option<&str>,
         accept_loss: bool,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<()> {
         if !zone_numbers(StorageClass::Express).contains(&zone) {
             return Err(ReplaceError::NoZone(zone).into());
         }
         let location = url.map(Location::parse).transpose()?;
-        let seen = self.led().await?;
+        let status = self.led().await?;
         let Accepted { generation, is_new } = match location {
             Some(location) => {
-                let relocated = self.relocate(&seen, zone, &location, accept_loss).await;
+                let relocated = self.relocate(&status, zone, &location, accept_loss).await;
                 relocated.with_context(|| format!("failed to replace zone {zone}"))?
             }
-            None => self.replace_in_place(&seen, zone).await?,
+            None => self.replace_in_place(&status, zone).await?,
         };
         if is_new {
             self.progress.note(&format!(
@@ -84,13 +77,8 @@ impl Session {
             None => format!("{outcome}; it is safe to lose one zone again\n"),
             Some(down) => format!("{outcome}; zone {down} still has to be restored or replaced\n"),
         };
-        let done = Replaced {
-            zone,
-            generation,
-            store,
-        };
-        self.print(&done, &text)?;
-        Ok(true)
+        let done = json_object! { zone: zone, generation: generation, store: store };
+        self.print(&done, &text)
     }
 
     /// Returns the fields of [`Standing::Complete`].
@@ -101,8 +89,8 @@ impl Session {
     ) -> anyhow::Result<(String, Option<u32>)> {
         let (mut last, mut since) = (String::new(), Instant::now());
         loop {
-            let seen = self.led().await?;
-            let (mut what, is_blank) = match self.standing(&seen, zone, generation).await {
+            let status = self.led().await?;
+            let (mut what, is_blank) = match self.standing(&status, zone, generation).await {
                 Standing::Complete { store, down } => return Ok((store, down)),
                 Standing::Waiting(what) => (what, false),
                 Standing::Blank(node) => (format!("node {node} finds the store of zone {zone} blank"), true),
@@ -123,7 +111,7 @@ impl Session {
     /// Records another location for the zone.
     async fn relocate(
         &mut self,
-        seen: &Seen,
+        status: &ClusterStatus,
         zone: u32,
         location: &Location,
         accept_loss: bool,
@@ -137,8 +125,8 @@ impl Session {
         self.progress
             .say(&format!("checking {location} and the other zones"));
         let (node, address) = match location.node() {
-            Some(node) if !self.client.is_standalone() => (node.0, self.host(seen, node.0)?),
-            _ => (seen.best().node, seen.address().to_owned()),
+            Some(node) if !self.client.is_standalone() => (node.0, self.host(status, node.0)?),
+            _ => (status.best().node, status.address().to_owned()),
         };
         if location.node().is_none() {
             let generation = self.ask_to_relocate(node, &address, request(true)).await?;
@@ -147,11 +135,11 @@ impl Session {
                 url: location.to_string(),
                 r#gen: generation,
             };
-            self.check_everywhere(seen, &check).await?;
+            self.check_everywhere(status, &check).await?;
         }
-        let before = self.client.look_at(seen.address(), async |mut admin| {
-            admin.list_zones(pb::ListZonesRequest::default()).await
-        });
+        let before = self
+            .client
+            .query(status.address(), pb::ListZonesRequest::default());
         // It only decides the wording.
         let before = before.await.map(|answer| answer.zones).unwrap_or_default();
         let generation = self.ask_to_relocate(node, &address, request(false)).await?;
@@ -163,19 +151,16 @@ impl Session {
     }
 
     /// The cluster address of a node whose disk is to hold a zone.
-    fn host(&self, seen: &Seen, node: u64) -> anyhow::Result<String> {
-        if seen
-            .node(node)
-            .is_some_and(|known| known.frontend || known.worker)
-        {
+    fn host(&self, status: &ClusterStatus, node: u64) -> anyhow::Result<String> {
+        if status.node(node).is_some_and(pb::Node::is_transient) {
             bail!("node {node} is a frontend or worker, which keeps no data");
         }
-        if !seen.node(node).is_some_and(|known| known.member) {
+        if !status.node(node).is_some_and(|known| known.member) {
             bail!(
                 "node {node} is not a member of the cluster; start it and run `millrace cluster add {node} HOST:PORT` first"
             );
         }
-        self.member(seen, node)
+        self.member(status, node)
     }
 
     async fn ask_to_relocate(
@@ -185,24 +170,18 @@ impl Session {
         request: pb::RelocateZoneRequest,
     ) -> anyhow::Result<String> {
         // The request itself has no time limit, so a node that hangs has to be found out first.
-        if let Err(status) = self.client.describe(address).await {
-            bail!(
-                "node {node} is unreachable at {address}: {}",
-                self.client.why(&status)
-            );
+        if let Err(error) = self.client.describe(address).await {
+            bail!("node {node} is unreachable at {address}: {error}");
         }
-        let asked = self
-            .client
-            .ask(address, async |mut admin| admin.relocate_zone(request).await);
-        match asked.await {
+        match self.client.ask(address, request).await {
             Ok(answer) => Ok(answer.r#gen),
-            Err(status) => Err(match status.code() {
-                Code::Unimplemented => anyhow!(
+            Err(error) => Err(match error.kind {
+                Failure::Unsupported => anyhow!(
                     "node {node} runs a release that cannot replace a zone by URL. Finish the upgrade, or put \
                      the URL in express on every node, restart them and omit the URL here"
                 ),
-                Code::FailedPrecondition | Code::InvalidArgument => anyhow!(self.client.why(&status)),
-                _ => anyhow!("node {node}: {}; run the command again", self.client.why(&status)),
+                Failure::Refused | Failure::Invalid => error.into(),
+                _ => anyhow!("node {node}: {error}; run the command again"),
             }),
         }
     }
@@ -210,46 +189,41 @@ impl Session {
     /// Makes sure that every running node can use the prepared store.
     async fn check_everywhere(
         &mut self,
-        seen: &Seen,
+        status: &ClusterStatus,
         check: &pb::CheckZoneStoreRequest,
     ) -> anyhow::Result<()> {
         let client = &self.client;
-        let running = seen.best().nodes.iter();
-        let running = running.filter(|node| node.member && lives(seen, node.node));
+        let running = status.members().filter(|node| lives(status, node.node));
         let asked = running.map(async |node| {
             let address = &node.cluster_address;
             let checked = async {
                 client.describe(address).await?;
-                let call = client.ask(address, async |mut admin| {
-                    admin.check_zone_store(check.clone()).await
-                });
-                call.await
+                client.ask(address, check.clone()).await
             };
             (node, checked.await)
         });
         for (node, checked) in join_all(asked).await {
-            let Err(status) = checked else { continue };
-            let why = self.client.why(&status);
+            let Err(error) = checked else { continue };
             // Frontends and workers come and go.
-            if (node.frontend || node.worker) && status.code() != Code::FailedPrecondition {
+            if node.is_transient() && error.kind != Failure::Refused {
                 let role = if node.worker { "worker" } else { "frontend" };
-                let note = format!("failed to check the store from {role} {}: {why}", node.node);
+                let note = format!("failed to check the store from {role} {}: {error}", node.node);
                 self.progress.note(&note);
             } else {
-                bail!("node {}: {why}", node.node);
+                bail!("node {}: {error}", node.node);
             }
         }
         Ok(())
     }
 
     /// Accepts the empty store at the zone's current location.
-    async fn replace_in_place(&mut self, seen: &Seen, zone: u32) -> anyhow::Result<Accepted> {
-        let answers = self.ask_members(seen).await?;
+    async fn replace_in_place(&mut self, status: &ClusterStatus, zone: u32) -> anyhow::Result<Accepted> {
+        let answers = self.ask_members(status).await?;
         let address = match find_empty(&answers, zone)? {
             Found::Empty { address } => address,
             Found::InUse { generation, store } => {
                 // An earlier run may have been interrupted.
-                if let Ok(Some(_)) = self.copying(seen, zone).await {
+                if let Ok(Some(_)) = self.copying(status, zone).await {
                     return Ok(Accepted {
                         generation,
                         is_new: false,
@@ -262,40 +236,28 @@ impl Session {
             }
         };
         let request = pb::ReplaceZoneRequest { zone };
-        let asked = self
-            .client
-            .ask(&address, async |mut admin| admin.replace_zone(request).await);
-        match asked.await {
+        match self.client.ask(&address, request).await {
             Ok(replaced) => Ok(Accepted {
                 generation: replaced.r#gen,
                 is_new: true,
             }),
-            Err(status) => bail!(
-                "failed to replace zone {zone}: {address}: {}",
-                self.client.why(&status)
-            ),
+            Err(error) => bail!("failed to replace zone {zone}: {address}: {error}"),
         }
     }
 
-    async fn standing(&self, seen: &Seen, zone: u32, generation: &str) -> Standing {
+    async fn standing(&self, status: &ClusterStatus, zone: u32, generation: &str) -> Standing {
         // Nodes first: one that still uses the previous store may write objects after they were counted.
-        let client = &self.client;
-        let may_write = |node: &&pb::Node| {
-            node.member && !node.frontend && (lives(seen, node.node) || node.state() == State::Silent)
-        };
-        let asked = seen.best().nodes.iter().filter(may_write).map(async |node| {
-            let zones = client.look_at(&node.cluster_address, async |mut admin| {
-                admin.list_zones(pb::ListZonesRequest::default()).await
-            });
-            (node.node, zones.await)
-        });
+        let may_write =
+            |node: &&pb::Node| !node.frontend && (lives(status, node.node) || node.state() == State::Silent);
+        let writers = status.members().filter(may_write);
+        let request = pb::ListZonesRequest::default();
         let (mut store, mut behind, mut down) = (String::new(), None, None);
-        for (node, zones) in join_all(asked).await {
+        for (&pb::Node { node, .. }, zones) in self.client.query_each(writers, request).await {
             let mut views = zones.iter().flat_map(|answer| &answer.zones);
             down = down.or(views.find(|view| view.state != "ok").map(|view| view.zone));
             let view = zones.map(|answer| answer.zones.into_iter().find(|view| view.zone == zone));
             let why = match view {
-                Err(status) => client.why(&status),
+                Err(error) => error.to_string(),
                 // Without Express it writes to no zone.
                 Ok(None) => continue,
                 Ok(Some(view)) if view.r#gen != generation => {
@@ -311,19 +273,22 @@ impl Session {
             behind = Some(format!("node {node} does not use the new store yet: {why}"));
         }
         if behind.is_none() {
-            let copying = self.copying(seen, zone).await;
-            behind = copying.unwrap_or_else(|status| Some(client.why(&status)));
+            let copying = self.copying(status, zone).await;
+            behind = copying.unwrap_or_else(|error| Some(error.to_string()));
         }
         behind.map_or(Standing::Complete { store, down }, Standing::Waiting)
     }
 
     /// What still lacks a copy, according to the leader; `None` if nothing does.
-    pub(super) async fn copying(&self, seen: &Seen, zone: u32) -> Result<Option<String>, Status> {
-        let asked = self.client.ask(seen.address(), async |mut admin| {
-            let count_segments_of = Some(zone);
-            admin.list_zones(pb::ListZonesRequest { count_segments_of }).await
-        });
-        let answer = asked.await?;
+    pub(super) async fn copying(
+        &self,
+        status: &ClusterStatus,
+        zone: u32,
+    ) -> Result<Option<String>, CallError> {
+        let request = pb::ListZonesRequest {
+            count_segments_of: Some(zone),
+        };
+        let answer = self.client.ask(status.address(), request).await?;
         Ok(match (answer.unsettled_channels, answer.lacking_segments) {
             (0, 0) => None,
             (0, objects) => Some(format!(
@@ -348,10 +313,10 @@ enum Found {
     },
 }
 
-fn find_empty(answers: &[MemberView], number: u32) -> anyhow::Result<Found> {
-    let views = answers.iter().filter_map(|answer| {
-        let zone = answer.zones.zones.iter().find(|zone| zone.zone == number)?;
-        Some((answer, zone))
+fn find_empty(answers: &[MemberView<'_>], number: u32) -> anyhow::Result<Found> {
+    let views = answers.iter().filter_map(|(member, answer)| {
+        let zone = answer.zones.iter().find(|zone| zone.zone == number)?;
+        Some((member, zone))
     });
     let views: Vec<_> = views.collect();
     let Some((_, first)) = views.first() else {
@@ -361,17 +326,17 @@ fn find_empty(answers: &[MemberView], number: u32) -> anyhow::Result<Found> {
         .iter()
         .find(|(_, zone)| matches!(zone.state.as_str(), "blank" | "foreign"));
     match (another, views.iter().find(|(_, zone)| zone.state != "ok")) {
-        (Some((answer, _)), _) => Ok(Found::Empty {
-            address: answer.address.clone(),
+        (Some((member, _)), _) => Ok(Found::Empty {
+            address: member.cluster_address.clone(),
         }),
         (None, None) => Ok(Found::InUse {
             generation: first.r#gen.clone(),
             store: first.store.clone(),
         }),
-        (None, Some((answer, zone))) => bail!(
+        (None, Some((member, zone))) => bail!(
             "no node has a replacement store for zone {number}: node {} reports {} as {}. If it is lost, name \
              an empty store: `millrace cluster zones replace {number} URL`",
-            answer.node,
+            member.node,
             zone.store,
             described(zone)
         ),

@@ -7,12 +7,9 @@ use super::Session;
 use crate::admin::pb::{self, moved_stream::Outcome};
 
 impl Session {
-    pub(super) async fn retire(&mut self, channel: u32) -> anyhow::Result<bool> {
+    pub(super) async fn retire(&mut self, channel: u32) -> anyhow::Result<()> {
         let what = format!("retiring channel {channel}");
-        let closing = self.retry(&what, |mut admin| async move {
-            admin.retire_channel(pb::RetireChannelRequest { channel }).await
-        });
-        closing.await?;
+        self.retry(&what, pb::RetireChannelRequest { channel }).await?;
         loop {
             let known = self.channel(&what, channel).await?;
             if known.retired {
@@ -36,16 +33,12 @@ impl Session {
             "channel {channel} is retired. It is reopened when a node joins or all other channels are full, or by \
              `millrace cluster reopen {channel}`\n"
         );
-        self.print(&json!({"channel": channel, "state": "retired"}), &text)?;
-        Ok(true)
+        self.print(&json!({"channel": channel, "state": "retired"}), &text)
     }
 
-    pub(super) async fn reopen(&mut self, channel: u32) -> anyhow::Result<bool> {
+    pub(super) async fn reopen(&mut self, channel: u32) -> anyhow::Result<()> {
         let what = format!("reopening channel {channel}");
-        let reopening = self.retry(&what, |mut admin| async move {
-            admin.reopen_channel(pb::ReopenChannelRequest { channel }).await
-        });
-        reopening.await?;
+        self.retry(&what, pb::ReopenChannelRequest { channel }).await?;
         loop {
             let known = self.channel(&what, channel).await?;
             if known.closing || known.retired {
@@ -59,26 +52,20 @@ impl Session {
         }
         self.progress.clear();
         let text = format!("channel {channel} is open\n");
-        self.print(&json!({"channel": channel, "state": "open"}), &text)?;
-        Ok(true)
+        self.print(&json!({"channel": channel, "state": "open"}), &text)
     }
 
     /// The channel as the leader knows it.
     async fn channel(&mut self, what: &str, channel: u32) -> anyhow::Result<pb::Channel> {
-        let listed = self.retry(what, |mut admin| async move {
-            admin.list_channels(pb::ListChannelsRequest { all: true }).await
-        });
-        let mut channels = listed.await?.channels.into_iter();
+        let listed = self.retry(what, pb::ListChannelsRequest { all: true }).await?;
+        let mut channels = listed.channels.into_iter();
         channels
             .find(|known| known.channel == channel)
             .with_context(|| format!("{what}: the leader does not list it"))
     }
 
     async fn why_reopened(&mut self, what: &str, channel: u32) -> anyhow::Result<String> {
-        let listed = self.retry(what, |mut admin| async move {
-            admin.list_moves(pb::ListMovesRequest {}).await
-        });
-        let mut moves = listed.await?.moves.into_iter();
+        let mut moves = self.retry(what, pb::ListMovesRequest {}).await?.moves.into_iter();
         let last = moves.rfind(|it| it.id.is_empty() && (it.from == channel || it.to == channel));
         let last = last.filter(|it| matches!(it.outcome, Some(Outcome::Reopened(_))));
         Ok(last.map_or_else(

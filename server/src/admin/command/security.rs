@@ -1,14 +1,14 @@
 //! `security`: the settings `auth`, `auth-metrics` and `audit` of the cluster and of its nodes.
 
 use anyhow::bail;
-use futures::future::join_all;
 use millrace_metadata::record::Security;
 use serde_json::json;
 
 use super::Session;
-use crate::admin::client::{Client, Seen};
+use crate::admin::client::{CallError, Client};
 use crate::admin::pb;
-use crate::admin::render::SecurityJson;
+use crate::admin::render::{recorded_security, security_json};
+use crate::admin::status::ClusterStatus;
 use crate::admin::table::table;
 
 /// A member, and the settings that it was started with or why they are not known.
@@ -19,54 +19,47 @@ struct Configured {
 }
 
 impl Session {
-    pub(super) async fn security(&mut self) -> anyhow::Result<bool> {
-        let seen = self.look().await?;
-        let cluster = SecurityJson::of_cluster(seen.best())?;
+    pub(super) async fn security(&mut self) -> anyhow::Result<()> {
+        let status = self.look().await?;
+        let (cluster, recorded) = recorded_security(&status)?;
         let (mut nodes, mut rows) = (Vec::new(), Vec::new());
         for Configured {
             node,
             voter,
             settings,
-        } in ask_members(&self.client, &seen).await
+        } in ask_members(&self.client, &status).await
         {
-            let configured = settings.as_ref().ok().map(SecurityJson::from);
+            let configured = settings.as_ref().ok().map(security_json);
             nodes.push(json!({"node": node, "voter": voter, "configured": configured}));
             let settings = settings.map_or_else(|why| format!("unknown: {why}"), |it| it.to_string());
             let voter = if voter { "yes" } else { "no" };
             rows.push(vec![node.to_string(), voter.to_owned(), settings]);
         }
         let rows = table(&["NODE", "VOTER", "CONFIGURED"], &rows, &[0]);
-        let text = format!("cluster: {}\n\n{rows}", SecurityJson::text(cluster.as_ref()));
-        self.print(&json!({"cluster": cluster, "nodes": nodes}), &text)?;
-        Ok(true)
+        let text = format!("cluster: {recorded}\n\n{rows}");
+        self.print(&json!({"cluster": cluster, "nodes": nodes}), &text)
     }
 
-    pub(super) async fn apply_security(&mut self) -> anyhow::Result<bool> {
-        let seen = self.led().await?;
-        let security = agreed(&ask_members(&self.client, &seen).await)?;
+    pub(super) async fn apply_security(&mut self) -> anyhow::Result<()> {
+        let status = self.led().await?;
+        let security = agreed(&ask_members(&self.client, &status).await)?;
         let request = pb::SetSecurityRequest {
             security: Some(pb::Security::from(&security)),
         };
-        let set = self.retry("applying the security settings", |mut admin| {
-            let request = request.clone();
-            async move { admin.set_security(request).await }
-        });
-        set.await?;
+        self.retry("applying the security settings", request).await?;
         let text = format!("the cluster's security settings are now: {security}\n");
-        self.print(&json!({"cluster": SecurityJson::from(&security)}), &text)?;
-        Ok(true)
+        self.print(&json!({"cluster": security_json(&security)}), &text)
     }
 }
 
-async fn ask_members(client: &Client, seen: &Seen) -> Vec<Configured> {
-    let members = seen.best().nodes.iter().filter(|node| node.member);
-    let asked: Vec<_> = members.map(|member| ask(client, member)).collect();
-    join_all(asked).await
+async fn ask_members(client: &Client, status: &ClusterStatus) -> Vec<Configured> {
+    let answers = client.query_each(status.members(), pb::DescribeRequest {}).await;
+    answers.into_iter().map(configured).collect()
 }
 
-async fn ask(client: &Client, member: &pb::Node) -> Configured {
-    let settings = match client.describe(&member.cluster_address).await {
-        Err(status) => Err(client.why(&status)),
+fn configured((member, answer): (&pb::Node, Result<pb::DescribeResponse, CallError>)) -> Configured {
+    let settings = match answer {
+        Err(error) => Err(error.to_string()),
         Ok(answer) if answer.node != member.node => {
             Err(format!("node {} answers at its address", answer.node))
         }

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
 
 use super::Session;
-use crate::admin::client::{Client, Seen};
+use crate::admin::client::{CallError, Client, Failure};
 use crate::admin::pb::{self, State};
-use crate::admin::render::StatusJson;
-use crate::admin::verdict::{Verdict, verdict};
+use crate::admin::render;
+use crate::admin::status::{ClusterStatus, Verdict};
 
 /// Time for a member to apply what the leader had applied when it answered.
 const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3);
@@ -21,30 +20,22 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 impl Session {
     pub(super) async fn status(&mut self) -> anyhow::Result<bool> {
-        let mut seen = self.client.look().await?;
-        let mut found = verdict(&seen);
+        let mut status = self.client.status().await?;
+        let mut found = status.verdict();
         if found.is_healthy() {
-            found = confirmed(&self.client, &mut seen).await;
+            found = confirmed(&self.client, &mut status).await;
         }
-        let status = StatusJson::new(&seen, &found)?;
-        self.print(&status, &status.text(&found))?;
+        let (json, text) = render::status(&status, &found)?;
+        self.print(&json, &text)?;
         Ok(found.is_healthy())
     }
 }
 
-/// The verdict after asking every member but frontends and workers. Adds what they say to `seen`.
-async fn confirmed(client: &Client, seen: &mut Seen) -> Verdict {
-    let mut leader = seen.best().clone();
-    let members = leader
-        .nodes
-        .iter()
-        .filter(|node| node.member && !node.frontend && !node.worker);
-    let members: Vec<pb::Node> = members.cloned().collect();
-    let asked: Vec<_> = members
-        .iter()
-        .map(|member| examine(client, &leader, member))
-        .collect();
-    let answers = join_all(asked).await;
+/// The verdict after asking every member but frontends and workers. Adds what they say to `status`.
+async fn confirmed(client: &Client, status: &mut ClusterStatus) -> Verdict {
+    let mut leader = status.best().clone();
+    let members = Vec::from_iter(status.members().filter(|node| !node.is_transient()));
+    let answers = join_all(members.iter().map(|member| examine(client, &leader, member))).await;
     let mut doubts = Vec::new();
     for (member, (answer, doubt)) in members.iter().zip(answers) {
         doubts.extend(doubt.map(|doubt| format!("node {} {doubt}", member.node)));
@@ -58,10 +49,9 @@ async fn confirmed(client: &Client, seen: &mut Seen) -> Verdict {
             None => listed.answers = None,
         }
     }
-    // Where the leader's word was withdrawn, a member counts as reachable only if it is among these.
-    let address = seen.address().to_owned();
-    seen.answers = [(address, leader)].into();
-    match verdict(seen) {
+    // Drops the earlier answers, so that a member that did not answer this time counts as unreachable.
+    *status = ClusterStatus::reported_by(status.address(), leader);
+    match status.verdict() {
         found if doubts.is_empty() => found,
         Verdict::Degraded(reasons) => Verdict::Degraded([doubts, reasons].concat()),
         Verdict::Healthy { .. } | Verdict::NoLeader(_) => Verdict::Degraded(doubts),
@@ -98,8 +88,7 @@ pub(super) async fn ask_member(
     let deadline = client.deadline.min(Instant::now() + CATCHES_UP_WITHIN);
     loop {
         let answer = client.describe(address).await;
-        let answer =
-            answer.map_err(|status| format!("does not answer at {address}: {}", client.why(&status)))?;
+        let answer = answer.map_err(|error| format!("does not answer at {address}: {error}"))?;
         if answer.node != member.node {
             return Err(format!("is not at {address}, where node {} answers", answer.node));
         }
@@ -133,26 +122,20 @@ pub(super) fn doubt(leader: &pb::DescribeResponse, answer: &pb::DescribeResponse
 /// Release 030deb2 reports no conditions, so this asks for what they would say. It is the one without cluster versions.
 async fn doubt_of_earlier_release(client: &Client, member: &pb::Node) -> Option<String> {
     let address = &member.cluster_address;
-    let silent = |status: Status| format!("does not answer at {address}: {}", client.why(&status));
-    let upgrade = client.look_at(address, async |mut admin| {
-        admin.describe_upgrade(pb::DescribeUpgradeRequest {}).await
-    });
-    match upgrade.await {
+    let silent = |error: CallError| format!("does not answer at {address}: {error}");
+    match client.query(address, pb::DescribeUpgradeRequest {}).await {
         Ok(_) => return None,
-        Err(status) if status.code() == Code::Unimplemented => {}
-        Err(status) => return Some(silent(status)),
+        Err(error) if error.kind == Failure::Unsupported => {}
+        Err(error) => return Some(silent(error)),
     }
     if member.state() == State::Draining {
         return Some(
             "is drained or stopping (its release does not report which); restart or resume it".into(),
         );
     }
-    let zones = client.look_at(address, async |mut admin| {
-        admin.list_zones(pb::ListZonesRequest::default()).await
-    });
-    match zones.await {
+    match client.query(address, pb::ListZonesRequest::default()).await {
         Ok(listed) => listed.zones.iter().find_map(doubt_of_zone),
-        Err(status) => Some(silent(status)),
+        Err(error) => Some(silent(error)),
     }
 }
 

@@ -1,45 +1,42 @@
 //! The replica stores: how each node sees them.
 
 use anyhow::bail;
-use futures::future::join_all;
 
 use super::Session;
 use super::drain::lives;
-use crate::admin::client::Seen;
-use crate::admin::pb;
-use crate::admin::render::{self, ZoneJson};
+use crate::admin::status::ClusterStatus;
+use crate::admin::{pb, render};
 
 /// The replica stores as one member sees them.
-pub(super) struct MemberView {
-    pub node: u64,
-    pub address: String,
-    pub zones: pb::ListZonesResponse,
-}
+pub(super) type MemberView<'a> = (&'a pb::Node, pb::ListZonesResponse);
 
 impl Session {
-    pub(super) async fn zones(&mut self) -> anyhow::Result<bool> {
-        let seen = self.client.look().await?;
-        let answers = self.ask_members(&seen).await?;
-        let unsettled = answers.iter().map(|answer| answer.zones.unsettled_channels).max();
-        let answers: Vec<_> = answers.into_iter().map(|it| (it.node, it.zones)).collect();
-        let zones = ZoneJson::merged(&answers);
-        self.print(&zones, &render::zones(&zones))?;
+    pub(super) async fn zones(&mut self) -> anyhow::Result<()> {
+        let status = self.client.status().await?;
+        let answers = self.ask_members(&status).await?;
+        let unsettled = answers.iter().map(|(_, answer)| answer.unsettled_channels).max();
+        let (json, text) = render::zones(&answers);
+        self.print(&json, &text)?;
         if let Some(unsettled) = unsettled.filter(|unsettled| *unsettled > 0) {
             self.progress.note(&format!(
                 "{unsettled} channels still have records in a replaced store; losing another zone before \
                  they are flushed risks data loss"
             ));
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Before a node is removed: fails if its disk is one of the last two zones, and waits until the other
     /// zones have their copies. Returns a warning if its disk is a zone. A leader that does not list the zones prevents
     /// no removal.
-    pub(super) async fn may_lose_disk(&mut self, seen: &Seen, node: u64) -> anyhow::Result<Option<String>> {
-        let listed = self.client.look_at(seen.address(), async |mut admin| {
-            admin.list_zones(pb::ListZonesRequest::default()).await
-        });
+    pub(super) async fn may_lose_disk(
+        &mut self,
+        status: &ClusterStatus,
+        node: u64,
+    ) -> anyhow::Result<Option<String>> {
+        let listed = self
+            .client
+            .query(status.address(), pb::ListZonesRequest::default());
         let zones = listed.await.map(|answer| answer.zones).unwrap_or_default();
         let disk = format!("disk://{node}");
         let Some(zone) = zones.iter().find(|it| it.store == disk).map(|it| it.zone) else {
@@ -57,9 +54,9 @@ impl Session {
                 down.state
             );
         }
-        if lives(seen, node) {
+        if lives(status, node) {
             for other in others() {
-                while let Ok(Some(what)) = self.copying(seen, other.zone).await {
+                while let Ok(Some(what)) = self.copying(status, other.zone).await {
                     self.wait(&format!("{holds}; {what}")).await?;
                 }
             }
@@ -71,27 +68,22 @@ impl Session {
     }
 
     /// The answers of the members that gave one. All are asked at once, so that one that is down delays no other.
-    pub(super) async fn ask_members(&mut self, seen: &Seen) -> anyhow::Result<Vec<MemberView>> {
-        let (client, members) = (&self.client, &seen.best().nodes);
-        let asked = members.iter().filter(|node| node.member).map(async |member| {
-            let address = member.cluster_address.clone();
-            let zones = client.look_at(&address, async |mut admin| {
-                admin.list_zones(pb::ListZonesRequest::default()).await
-            });
-            (member.node, zones.await, address)
-        });
+    pub(super) async fn ask_members<'a>(
+        &mut self,
+        status: &'a ClusterStatus,
+    ) -> anyhow::Result<Vec<MemberView<'a>>> {
+        let request = pb::ListZonesRequest::default();
         let mut answers = Vec::new();
-        for (node, zones, address) in join_all(asked).await {
+        for (member, zones) in self.client.query_each(status.members(), request).await {
             match zones {
-                Ok(zones) => answers.push(MemberView { node, address, zones }),
-                Err(status) => {
-                    let why = self.client.why(&status);
-                    self.progress
-                        .note(&format!("failed to get the zone status from node {node}: {why}"));
-                }
+                Ok(zones) => answers.push((member, zones)),
+                Err(error) => self.progress.note(&format!(
+                    "failed to get the zone status from node {}: {error}",
+                    member.node
+                )),
             }
         }
-        if answers.iter().any(|answer| !answer.zones.zones.is_empty()) {
+        if answers.iter().any(|(_, answer)| !answer.zones.is_empty()) {
             Ok(answers)
         } else {
             bail!(

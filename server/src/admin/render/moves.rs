@@ -3,84 +3,51 @@
 use std::time::Duration;
 
 use millrace_api::json::Rfc3339;
+use millrace_server_node::json_object;
 use serde::Serialize;
 
+use super::{non_empty, or_dash};
 use crate::admin::pb::{self, moved_stream::Outcome};
 use crate::admin::table::table;
 
-/// An element of `moves --json`.
-#[derive(Debug, Clone, Serialize)]
-pub struct MoveJson {
-    at: String,
-    /// `null` if the stream is gone.
-    basin: Option<String>,
-    stream: Option<String>,
-    /// Of the stream; `null` if it is about another channel.
-    id: Option<String>,
-    from: Option<u32>,
-    /// `null` if another channel was advised, or one closes.
-    to: Option<u32>,
-    why: String,
-    /// `moved`, `advised`, `not moved`, or for a channel `created`, `closing` or `reopened`.
-    outcome: &'static str,
-    /// For how long nobody could append, if it moved.
-    stood_still_ms: Option<f64>,
-    /// Why it did not.
-    refused: Option<String>,
-}
-
-impl From<pb::MovedStream> for MoveJson {
-    fn from(moved: pb::MovedStream) -> Self {
-        let (outcome, stood_still_ms, refused) = match moved.outcome {
-            Some(Outcome::StoodStillUs(micros)) => {
-                let pause = Duration::from_micros(micros);
-                ("moved", Some(pause.as_secs_f64() * 1000.0), None)
-            }
+pub fn moves(moves: &[pb::MovedStream]) -> (impl Serialize, String) {
+    let (mut json, mut rows) = (Vec::new(), Vec::new());
+    for moved in moves {
+        let (outcome, pause, refused) = match &moved.outcome {
+            Some(Outcome::StoodStillUs(micros)) => ("moved", Some(Duration::from_micros(*micros)), None),
             Some(Outcome::NotMoved(why)) => ("not moved", None, Some(why)),
             Some(Outcome::Created(_)) => ("created", None, None),
             Some(Outcome::Closing(_)) => ("closing", None, None),
             Some(Outcome::Reopened(_)) => ("reopened", None, None),
             Some(Outcome::Advised(_)) | None => ("advised", None, None),
         };
-        let name = |name: String| Some(name).filter(|name| !name.is_empty());
-        let channel = |channel: u32| Some(channel).filter(|channel| *channel > 0);
-        Self {
+        let pause_ms = pause.map(|pause| pause.as_secs_f64() * 1000.0);
+        let [from, to] = [moved.from, moved.to].map(|channel| (channel > 0).then_some(channel));
+        json.push(json_object! {
             at: Rfc3339(moved.at_ms).to_string(),
-            basin: name(moved.basin),
-            stream: name(moved.stream),
-            id: name(moved.id),
-            from: channel(moved.from),
-            to: channel(moved.to),
-            why: moved.why,
-            outcome,
-            stood_still_ms,
-            refused,
-        }
+            basin: non_empty(&moved.basin),
+            stream: non_empty(&moved.stream),
+            id: non_empty(&moved.id),
+            from: from,
+            to: to,
+            why: &moved.why,
+            outcome: outcome,
+            stood_still_ms: pause_ms,
+            refused: refused,
+        });
+        rows.push(vec![
+            Rfc3339(moved.at_ms).to_string(),
+            or_dash(non_empty(&moved.basin)),
+            or_dash(non_empty(&moved.stream)),
+            or_dash(from),
+            or_dash(to),
+            outcome.into(),
+            or_dash(pause_ms.map(|millis| format!("{millis:.1} ms"))),
+            refused.map_or(moved.why.clone(), |refused| format!("{}; {refused}", moved.why)),
+        ]);
     }
-}
-
-pub fn moves(moves: &[MoveJson]) -> String {
     let heading = ["AT", "BASIN", "STREAM", "FROM", "TO", "OUTCOME", "WAITED", "WHY"];
-    let row = |moved: &MoveJson| {
-        let name = |name: &Option<String>| name.clone().unwrap_or_else(|| "-".into());
-        let channel = |channel: Option<u32>| name(&channel.map(|channel| channel.to_string()));
-        let waited = moved.stood_still_ms.map(|millis| format!("{millis:.1} ms"));
-        vec![
-            moved.at.clone(),
-            name(&moved.basin),
-            name(&moved.stream),
-            channel(moved.from),
-            channel(moved.to),
-            moved.outcome.into(),
-            name(&waited),
-            match &moved.refused {
-                None => moved.why.clone(),
-                Some(refused) => format!("{}; {refused}", moved.why),
-            },
-        ]
-    };
-    let rows: Vec<_> = moves.iter().map(row).collect();
-    table(&heading, &rows, &[3, 4, 6])
+    (json, table(&heading, &rows, &[3, 4, 6]))
 }
 
 #[cfg(test)]
@@ -104,14 +71,14 @@ mod tests {
             Outcome::StoodStillUs(12_300),
             Outcome::NotMoved("it rests".into()),
         ];
-        let all = all.map(|outcome| MoveJson::from(moved(outcome)));
         let created = pb::MovedStream {
             to: 7,
             why: "all are full".into(),
             outcome: Some(Outcome::Created(true)),
             ..pb::MovedStream::default()
         };
-        let text = moves(&[&all[..], &[created.into()]].concat());
+        let all = [&all.map(moved)[..], &[created]].concat();
+        let (json, text) = moves(&all);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[1].ends_with("advised          -  load"), "{text}");
         assert!(lines[2].ends_with("moved      12.3 ms  load"), "{text}");
@@ -120,11 +87,11 @@ mod tests {
             lines[4].split_whitespace().collect::<Vec<_>>()[1..],
             ["-", "-", "-", "7", "created", "-", "all", "are", "full"]
         );
-        let json = serde_json::to_value(&all[1]).unwrap();
+        let json = serde_json::to_value(json).unwrap();
         let expected = serde_json::json!({
             "at": "1970-01-01T00:00:00Z", "basin": "logs", "stream": "web", "id": "7", "from": 1, "to": 2, "why": "load",
             "outcome": "moved", "stood_still_ms": 12.3, "refused": null
         });
-        assert_eq!(json, expected);
+        assert_eq!(json[1], expected);
     }
 }

@@ -1,81 +1,49 @@
 //! How far an upgrade is.
 
+use millrace_server_node::json_object;
 use serde::Serialize;
 
-use super::{known, text};
+use super::{non_empty, or_dash};
 use crate::admin::pb;
 use crate::admin::table::table;
 
-/// `upgrade --json`.
-#[derive(Debug, Serialize)]
-pub struct UpgradeJson {
-    /// Of the cluster.
-    version: u32,
-    /// The newest that a node knows. The upgrade is finalised when the cluster has it.
-    newest: u32,
-    finalized: bool,
-    /// What keeps the upgrade from being finalised.
-    to_do: Vec<String>,
-    nodes: Vec<RunsJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct RunsJson {
-    node: u64,
-    voter: bool,
-    /// Empty if the node does not say, or did not answer.
-    release: String,
-    /// The newest version that it knows; `null` if it did not answer.
-    version_max: Option<u32>,
-}
-
-impl From<pb::DescribeUpgradeResponse> for UpgradeJson {
-    fn from(upgrade: pb::DescribeUpgradeResponse) -> Self {
-        let runs = |member: pb::Runs| RunsJson {
+pub fn upgrade(upgrade: &pb::DescribeUpgradeResponse) -> (impl Serialize, String) {
+    let (version, newest) = (upgrade.version, upgrade.newest);
+    let mut text = if version == newest {
+        format!("finalized: the cluster is at version {version}\n")
+    } else if upgrade.to_do.is_empty() {
+        format!(
+            "the cluster is at version {version}, and every node supports version {newest}. Nodes can \
+             be rolled back to the previous release until you run `millrace cluster upgrade finalize`\n"
+        )
+    } else {
+        format!("the cluster is at version {version}. Before it can be upgraded to version {newest}:\n")
+    };
+    text.extend(upgrade.to_do.iter().map(|step| format!("- {step}\n")));
+    let (mut nodes, mut rows) = (Vec::new(), Vec::new());
+    for member in &upgrade.members {
+        nodes.push(json_object! {
             node: member.node,
             voter: member.voter,
-            release: member.release,
+            release: &member.release,
             version_max: member.version_max,
-        };
-        Self {
-            version: upgrade.version,
-            newest: upgrade.newest,
-            finalized: upgrade.version == upgrade.newest,
-            to_do: upgrade.to_do,
-            nodes: upgrade.members.into_iter().map(runs).collect(),
-        }
+        });
+        rows.push(vec![
+            member.node.to_string(),
+            if member.voter { "voter" } else { "learner" }.into(),
+            or_dash(non_empty(&member.release)),
+            or_dash(member.version_max),
+        ]);
     }
-}
-
-impl UpgradeJson {
-    pub fn text(&self) -> String {
-        let Self { version, newest, .. } = self;
-        let mut said = match (self.finalized, self.to_do.is_empty()) {
-            (true, _) => format!("finalized: the cluster is at version {version}\n"),
-            (false, true) => format!(
-                "the cluster is at version {version}, and every node supports version {newest}. Nodes can \
-                 be rolled back to the previous release until you run `millrace cluster upgrade finalize`\n"
-            ),
-            (false, false) => {
-                format!(
-                    "the cluster is at version {version}. Before it can be upgraded to version {newest}:\n"
-                )
-            }
-        };
-        for to_do in &self.to_do {
-            said += &format!("- {to_do}\n");
-        }
-        let row = |runs: &RunsJson| {
-            vec![
-                runs.node.to_string(),
-                if runs.voter { "voter" } else { "learner" }.into(),
-                text(&runs.release),
-                known(runs.version_max),
-            ]
-        };
-        let rows: Vec<_> = self.nodes.iter().map(row).collect();
-        said + "\n" + &table(&["NODE", "ROLE", "RELEASE", "VERSION"], &rows, &[0, 3])
-    }
+    let json = json_object! {
+        version: version,
+        newest: newest,
+        finalized: version == newest,
+        to_do: &upgrade.to_do,
+        nodes: nodes,
+    };
+    let table = table(&["NODE", "ROLE", "RELEASE", "VERSION"], &rows, &[0, 3]);
+    (json, format!("{text}\n{table}"))
 }
 
 #[cfg(test)]
@@ -90,7 +58,7 @@ mod tests {
             release: release.into(),
             version_max,
         };
-        let upgrade = UpgradeJson::from(pb::DescribeUpgradeResponse {
+        let response = pb::DescribeUpgradeResponse {
             version: 1,
             newest: 2,
             members: vec![
@@ -99,8 +67,8 @@ mod tests {
                 runs(3, "", None),
             ],
             to_do: vec!["restart node 2".into(), "start node 3".into()],
-        });
-        let text = upgrade.text();
+        };
+        let (json, text) = upgrade(&response);
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[0].contains("Before it can be upgraded to version 2"),
@@ -116,7 +84,7 @@ mod tests {
                 "   3  learner  -              -",
             ]
         );
-        let json = serde_json::to_value(&upgrade).unwrap();
+        let json = serde_json::to_value(json).unwrap();
         assert_eq!(
             (&json["finalized"], &json["nodes"][2]),
             (

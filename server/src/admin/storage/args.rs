@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::admin::args::ReachArgs;
+use crate::admin::reach::ReachArgs;
 
 /// Check a store; inspect, verify, clean up and repair stored data
 ///

@@ -14,7 +14,6 @@ use millrace_server_base::socket;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::data_dir::{DataDir, DataDirError, socket_in};
 use millrace_server_node::node::in_store;
-use millrace_server_stores::cell::Cell;
 use millrace_server_stores::stores::Stores;
 use millrace_server_stores::{class_is_there, redacted, standard};
 use millrace_wal::{LogSettings, Use};
@@ -24,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::args::Source;
-use crate::admin::client::{Client, NO_TIMEOUT};
-use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
+use crate::admin::client::{CallError, Client, NO_TIMEOUT};
 use crate::admin::pb;
+use crate::admin::service::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 
 /// Time for the replica stores to show their markers.
 const ZONES_PATIENCE: Duration = Duration::from_secs(5);
@@ -90,11 +89,8 @@ impl Worker {
         match self {
             Self::Here(here) => here.maintenance.verify(repair).map_err(said),
             Self::Node { client, address } => {
-                let call = async |mut admin: pb::admin_client::AdminClient<_>| {
-                    admin.verify(pb::VerifyRequest { repair }).await
-                };
-                let asked = client.ask(address, call).await;
-                Ok(asked.map_err(|status| refused(client, address, &status))?.boxed())
+                let asked = client.ask(address, pb::VerifyRequest { repair }).await;
+                Ok(asked.map_err(|error| refused(address, &error))?.boxed())
             }
         }
     }
@@ -103,11 +99,8 @@ impl Worker {
         match self {
             Self::Here(here) => here.maintenance.sweep(dry_run).map_err(said),
             Self::Node { client, address } => {
-                let call = async |mut admin: pb::admin_client::AdminClient<_>| {
-                    admin.sweep(pb::SweepRequest { dry_run }).await
-                };
-                let asked = client.ask(address, call).await;
-                Ok(asked.map_err(|status| refused(client, address, &status))?.boxed())
+                let asked = client.ask(address, pb::SweepRequest { dry_run }).await;
+                Ok(asked.map_err(|error| refused(address, &error))?.boxed())
             }
         }
     }
@@ -120,7 +113,7 @@ impl Worker {
     ) -> anyhow::Result<Option<T>> {
         match timeout_at(deadline, events.next()).await {
             Ok(event) => event.transpose().map_err(|status| match self {
-                Self::Node { client, address } => refused(client, address, &status),
+                Self::Node { client, address } => refused(address, &client.error(&status)),
                 Self::Here(_) => said(status),
             }),
             Err(_) => bail!("timed out; increase --timeout"),
@@ -138,8 +131,8 @@ fn said(status: Status) -> anyhow::Error {
     anyhow::Error::msg(status.message().to_owned())
 }
 
-fn refused(client: &Client, address: &str, status: &Status) -> anyhow::Error {
-    anyhow::Error::msg(format!("{address}: {}", client.why(status)))
+fn refused(address: &str, error: &CallError) -> anyhow::Error {
+    anyhow::anyhow!("{address}: {error}")
 }
 
 impl Stopped {
@@ -285,7 +278,7 @@ impl Here {
             zones.start(&mut looking, &CancellationToken::new());
             zones.looked(ZONES_PATIENCE).await;
         }
-        let cell = Cell::new(meta, &stores);
+        let cell = stores.cell(meta);
         let grace = match config.metadata {
             // Nobody reads what a stopped node has stored.
             MetadataMode::Disk => Duration::ZERO,

@@ -7,17 +7,15 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
 use millrace_server_base::env::Env;
 use millrace_server_base::top::{ByMeasure, Estimates, Kind, Measure};
-use millrace_server_node::admin::top::{rates, request};
+use millrace_server_node::admin::top::{add_rates, request};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
 
-use super::args::ReachArgs;
-use super::client::Client;
+use super::client::{CallError, Client, Failure};
 use super::pb;
+use super::reach::ReachArgs;
 use crate::output;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -76,30 +74,23 @@ struct Missing {
 }
 
 impl Load {
-    fn add(
-        &mut self,
-        node: &pb::Node,
-        answer: Result<pb::TopResponse, Status>,
-        why: impl Fn(&Status) -> String,
-    ) {
+    fn add(&mut self, node: &pb::Node, answer: Result<pb::TopResponse, CallError>) {
         match answer {
             Ok(answer) => {
                 self.nodes.push(Counted {
                     node: node.node,
                     seconds: answer.seconds,
                 });
-                for (sum, rates) in self.rates.iter_mut().zip(rates(answer)) {
-                    sum.add(&rates);
-                }
+                add_rates(&mut self.rates, answer);
             }
-            Err(status) => self.missing.push(Missing {
+            Err(error) => self.missing.push(Missing {
                 node: node.node,
                 address: node.cluster_address.clone(),
-                reason: match status.code() {
-                    Code::Unimplemented => {
+                reason: match error.kind {
+                    Failure::Unsupported => {
                         "it runs an older release that does not track load; upgrade it".into()
                     }
-                    _ => why(&status),
+                    _ => error.to_string(),
                 },
             }),
         }
@@ -143,17 +134,10 @@ fn is_closed_pipe(error: &anyhow::Error) -> bool {
 }
 
 async fn ask(client: &Client, kind: Kind) -> anyhow::Result<Load> {
-    let seen = client.look().await?;
-    let members = seen.best().nodes.iter().filter(|node| node.member);
-    let answers = members.map(|node| async move {
-        let call = client.look_at(&node.cluster_address, async |mut admin| {
-            admin.top(request(kind)).await
-        });
-        (node, call.await)
-    });
+    let status = client.status().await?;
     let mut load = Load::default();
-    for (node, answer) in join_all(answers).await {
-        load.add(node, answer, |status| client.why(status));
+    for (node, answer) in client.query_each(status.members(), request(kind)).await {
+        load.add(node, answer);
     }
     if load.nodes.is_empty() {
         anyhow::bail!(

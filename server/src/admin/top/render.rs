@@ -143,9 +143,9 @@ pub(super) fn missing(load: &Load) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tonic::Status;
 
     use super::*;
+    use crate::admin::client::{CallError, Failure};
     use crate::admin::pb;
 
     fn answer(seconds: f64, unlisted_max: f64, listed: &[(&str, f64)]) -> pb::TopResponse {
@@ -174,8 +174,8 @@ mod tests {
                 &[("b/a\x1b[2J", 50.0), ("b/both", 40.0), ("b/small", 1.0)],
             )),
             Ok(answer(17.0, 2.0, &[("b/both", 30.0)])),
-            Err(Status::unimplemented("")),
-            Err(Status::unavailable("connection refused")),
+            Err(CallError::new(Failure::Unsupported, "")),
+            Err(CallError::new(Failure::Transient, "connection refused")),
         ];
         let mut load = Load::default();
         for (node, answer) in (1..).zip(answers) {
@@ -184,7 +184,7 @@ mod tests {
                 cluster_address: format!("n{node}:9080"),
                 ..pb::Node::default()
             };
-            load.add(&node, answer, |status| status.message().to_owned());
+            load.add(&node, answer);
         }
         let view = View::new(&load, Kind::Streams, Measure::Requests, 2);
         let expected = r"APPENDED/S  READ/S    REQUESTS/S  STREAM

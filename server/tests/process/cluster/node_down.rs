@@ -1,20 +1,19 @@
 //! What an operator sees while one node of three is down.
 
+use std::io::Write;
+
 use crate::support::{Cluster, FOUNDERS, Ran, millrace, run};
 
-/// Backs up to a directory, with the config file of node 3.
+/// Backs up to a directory, with the settings of node 3 in a pipe, which can be read only once.
 async fn back_up(cluster: &Cluster) -> Ran {
     let peers = FOUNDERS
         .map(|id| format!("{id}={}", cluster.address(id)))
         .join(",");
-    let config = cluster.scratch.path().join("node-3.toml");
-    std::fs::write(
-        &config,
-        format!("node-id = 3\npeers = '{peers}'\ncluster-plain = true"),
-    )
-    .unwrap();
+    let (config, mut writer) = std::io::pipe().unwrap();
+    write!(writer, "node-id = 3\npeers = '{peers}'\ncluster-plain = true").unwrap();
+    drop(writer);
     let to = format!("file://{}/backups", cluster.scratch.path().display());
-    run(millrace(&["backup", "create", "--to", &to, "--config"]).arg(config)).await
+    run(millrace(&["backup", "create", "--to", &to, "--config", "/dev/stdin"]).stdin(config)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,7 +5,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::store::sums::Sum;
 
-use super::pb;
+use crate::admin::pb;
 
 /// Earlier releases, as members or as callers, know only the comparison that holds up the log.
 pub(super) async fn compare(

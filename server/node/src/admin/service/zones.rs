@@ -9,8 +9,8 @@ use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
 
-use super::pb;
-use super::service::{AdminService, status};
+use super::{AdminService, status};
+use crate::admin::pb;
 
 impl AdminService {
     pub(super) async fn relocate(

@@ -3,6 +3,16 @@
 //! It knows the cluster as soon as the metadata are open, so that a node that waits for others can say so. Requests
 //! that need the complete node are refused until it has started.
 
+mod audited;
+mod backup;
+mod check;
+pub mod maintenance;
+mod moves;
+pub mod relay;
+mod retire;
+mod view;
+mod zones;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,7 +32,7 @@ use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_server_backup::Backups;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_channel::peer::channels::Channels;
-use millrace_server_cluster::heartbeat::told;
+use millrace_server_cluster::conditions::told;
 use millrace_server_cluster::leader::Control;
 use millrace_server_cluster::leader::balance::{Change, MoveLog, Outcome};
 use millrace_server_service::audit::Audit;
@@ -34,15 +44,12 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::audited::Audited;
-use super::backup::{self, BackupEvents};
-use super::moves;
+use self::audited::Audited;
+use self::backup::BackupEvents;
+use self::maintenance::{Maintenance, SweepEvents, VerifyEvents};
+use self::relay::Relay;
+use self::view::{Led, View};
 use super::pb::{self, admin_server};
-use super::relay::Relay;
-use super::retire;
-use super::view::{self, Led, View};
-use super::zones;
-use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 
 /// Time for a leader to confirm that it leads. Otherwise it says that it cannot.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -133,7 +140,7 @@ impl AdminService {
         Ok(())
     }
 
-    pub(super) fn meta(&self) -> Result<Meta, Status> {
+    fn meta(&self) -> Result<Meta, Status> {
         let member = self.member.member();
         member.ok_or_else(|| Status::unavailable("the node is starting or stopping"))
     }
@@ -144,7 +151,7 @@ impl AdminService {
     }
 
     /// A node that is still starting has no audit.
-    pub(super) fn audited<R>(&self, request: &Request<R>) -> Audited {
+    fn audited<R>(&self, request: &Request<R>) -> Audited {
         let audit = self.node.parts.load_full().map(|parts| parts.audit.clone());
         Audited::new(audit.unwrap_or_default(), request)
     }
@@ -205,9 +212,11 @@ impl AdminService {
             conditions: BTreeMap::new(),
             led: None,
         };
-        if let Some(parts) = self.node.parts.load_full() {
-            let control = parts.control.as_ref().filter(|_| leads);
-            let heard = control.and_then(Control::observed_conditions);
+        let parts = self.node.parts.load_full();
+        let control = parts.as_ref().and_then(|parts| parts.control.as_ref());
+        let leading = control.filter(|_| leads);
+        if let Some(parts) = &parts {
+            let heard = leading.and_then(Control::observed_conditions);
             view.conditions = heard.unwrap_or_default();
             view.conditions.insert(own, told(&parts.lifecycle.conditions()));
             // A follower goes on naming its last leader, also when that one has been gone for long.
@@ -227,10 +236,9 @@ impl AdminService {
         }
         let recorded = state.security().map_err(|error| status(error.into()))?;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let parts = self.node.parts.load_full().filter(|_| leads);
-        let caches = parts.and_then(|parts| Some(parts.control.as_ref()?.caches().heard(metrics.term)));
+        let caches = leading.map(|control| control.caches().heard(metrics.term));
         Ok(pb::DescribeResponse {
-            caches: super::caches::described(caches.unwrap_or_default()),
+            caches: view::caches(caches.unwrap_or_default()),
             cluster: self.cluster.clone(),
             cluster_id: cluster_id(&meta),
             node: own.0,
@@ -240,20 +248,16 @@ impl AdminService {
             leads,
             applied_index: meta.applied_index(),
             // After the index: a sum is listed before its entry counts as applied.
-            state_sums: super::check::sums(&meta),
+            state_sums: check::sums(&meta),
             nodes,
             channels: count(view.owners.len()),
             channels_owned: count(view.owners.iter().flatten().count()),
             channels_active: count(active),
-            serving: self.node.parts.load().is_some(),
+            serving: parts.is_some(),
             remark,
             configured_security: Some(pb::Security::from(&self.security)),
             recorded_security: recorded.as_ref().map(pb::Security::from),
-            workers_wanted: self
-                .node
-                .parts
-                .load_full()
-                .and_then(|parts| parts.control.as_ref()?.workers_wanted()),
+            workers_wanted: control.and_then(Control::workers_wanted),
         })
     }
 
@@ -526,7 +530,7 @@ impl admin_server::Admin for AdminService {
         request: Request<pb::CompareStateRequest>,
     ) -> RpcResult<pb::CompareStateResponse> {
         let meta = self.meta()?;
-        let compared = super::check::compare(&meta, request.into_inner()).await;
+        let compared = check::compare(&meta, request.into_inner()).await;
         compared.map(Response::new).map_err(status)
     }
 
@@ -761,7 +765,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-pub(super) fn status(error: MetaError) -> Status {
+fn status(error: MetaError) -> Status {
     let text = error.to_string();
     match error {
         MetaError::Refused(_) => Status::failed_precondition(text),

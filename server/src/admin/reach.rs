@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use millrace_server_base::env::Env;
-
-use super::client::Client;
-use crate::config::{
-    CLUSTER_NAME_DEFAULT, ConfigError, DATA_DIR_DEFAULT, MetadataMode, Settings, TlsFiles, tls_files,
+use millrace_server_node::config::{
+    CLUSTER_NAME_DEFAULT, ConfigError, DATA_DIR_DEFAULT, MetadataMode, Settings, parse_addr, parse_peers,
+    tls_files,
 };
-use crate::data_dir::socket_in;
+use millrace_server_node::data_dir::socket_in;
+
+use super::client::{Client, Reach};
 
 /// The node that is asked if the settings name a cluster but none of its addresses.
 const NODE_DEFAULT: &str = "127.0.0.1:9080";
@@ -77,53 +78,67 @@ pub struct ReachArgs {
     pub own_data_dir: Option<PathBuf>,
 }
 
-/// Which cluster, where, and how.
-#[derive(Debug, Clone)]
-pub struct Reach {
-    pub cluster: String,
-    /// Cluster addresses, or the absolute path of one socket. Never empty.
-    pub nodes: Vec<String>,
-    pub tls: Option<TlsFiles>,
-}
-
-impl Reach {
-    fn at_socket(path: &Path) -> Result<Self, ConfigError> {
-        let absolute = std::path::absolute(path).map_err(|cause| ConfigError::unreadable(path, cause))?;
-        let address = absolute.into_os_string().into_string();
-        let address =
-            address.map_err(|path| ConfigError::Invalid(format!("the path {path:?} is not valid UTF-8")))?;
-        Ok(Self {
-            cluster: CLUSTER_NAME_DEFAULT.to_owned(),
-            nodes: vec![address],
-            tls: None,
-        })
-    }
-
-    /// The socket in a data directory, if the node is reached there.
-    pub fn socket(&self) -> Option<&Path> {
-        let path = Path::new(self.nodes.first()?);
-        path.is_absolute().then_some(path)
-    }
+/// Which of the nodes in this machine's settings a command may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    AnyNode,
+    /// Only the node on this machine, if the settings identify it.
+    OwnNode,
 }
 
 impl ReachArgs {
-    /// A client of the admin service. Its deadline is --timeout from now, or else `timeout`.
-    pub fn client(&self, env: Env, timeout: Duration) -> anyhow::Result<Client> {
-        Client::new(self.resolve()?, env, self.timeout.unwrap_or(timeout))
+    /// Reads the settings and makes a client for any node.
+    pub(super) fn client(&self, env: Env, timeout: Duration) -> anyhow::Result<Client> {
+        self.client_for(self.resolve(self.settings()?, Scope::AnyNode)?, env, timeout)
+    }
+
+    /// The client's deadline is --timeout from now, or else `timeout`.
+    pub(super) fn client_for(&self, reach: Reach, env: Env, timeout: Duration) -> anyhow::Result<Client> {
+        Client::new(reach, env, self.timeout.unwrap_or(timeout))
+    }
+
+    /// The settings in --config, overridden by flags and variables. Call it only once, because the file may be a pipe.
+    pub(super) fn settings(&self) -> Result<Settings, ConfigError> {
+        let path = self.config.as_deref().filter(|_| self.data_dir.is_none());
+        Ok(self.overriding(path.map(Settings::from_file).transpose()?.unwrap_or_default()))
+    }
+
+    pub(super) fn overriding(&self, file: Settings) -> Settings {
+        let args = self.clone();
+        Settings {
+            data_dir: args.own_data_dir.or(file.data_dir),
+            node_id: args.own_node_id.and_then(|id| id.parse().ok()).or(file.node_id),
+            peers: args.peers.or(file.peers),
+            cluster: args.cluster.or(file.cluster),
+            cluster_advertise: args.cluster_advertise.or(file.cluster_advertise),
+            cluster_tls_ca: args.cluster_tls_ca.or(file.cluster_tls_ca),
+            cluster_tls_cert: args.cluster_tls_cert.or(file.cluster_tls_cert),
+            cluster_tls_key: args.cluster_tls_key.or(file.cluster_tls_key),
+            cluster_plain: args.cluster_plain.or(file.cluster_plain),
+            ..file
+        }
     }
 
     /// Where the admin service is: at --data-dir, else in the cluster that the options name, else in the data directory
     /// of the settings.
-    pub fn resolve(&self) -> Result<Reach, ConfigError> {
+    pub(super) fn resolve(&self, settings: Settings, scope: Scope) -> Result<Reach, ConfigError> {
         if let Some(dir) = &self.data_dir {
-            return Reach::at_socket(&socket_in(dir));
+            return at_socket(&socket_in(dir));
         }
-        let file = self.file()?;
-        if self.names_cluster(&file) {
-            return self.in_cluster(&file);
+        if self.names_cluster(&settings) {
+            return Ok(Reach {
+                nodes: self.addresses(&settings, scope)?,
+                cluster: settings.cluster.unwrap_or_else(|| CLUSTER_NAME_DEFAULT.into()),
+                tls: tls_files(
+                    settings.cluster_tls_ca,
+                    settings.cluster_tls_cert,
+                    settings.cluster_tls_key,
+                    settings.cluster_plain,
+                )?,
+            });
         }
-        match self.own_socket(&file) {
-            Some(socket) => Reach::at_socket(&socket),
+        match own_socket(&settings) {
+            Some(socket) => at_socket(&socket),
             None => Err(ConfigError::Invalid(
                 "a node with metadata = store accepts operator commands only at the socket in its data \
                  directory, and the settings name none: set data-dir and restart the node"
@@ -132,125 +147,68 @@ impl ReachArgs {
         }
     }
 
-    /// The settings in --config; none without that option.
-    pub fn file(&self) -> Result<Settings, ConfigError> {
-        match &self.config {
-            None => Ok(Settings::default()),
-            Some(path) => Settings::from_file(path),
-        }
-    }
-
-    /// The socket of the node that this machine's settings describe; `None` if it has no data directory.
-    pub fn own_socket(&self, file: &Settings) -> Option<PathBuf> {
-        let default = (file.metadata != Some(MetadataMode::Store)).then_some(Path::new(DATA_DIR_DEFAULT));
-        let dir = self.own_data_dir.as_deref().or(file.data_dir.as_deref());
-        dir.or(default).map(socket_in)
-    }
-
-    /// The cluster address of the node that this machine's settings describe; `None` if they do not say.
-    pub fn own_address(&self) -> Result<Option<String>, ConfigError> {
-        let file = self.file()?;
-        let id = self
-            .own_node_id
-            .as_ref()
-            .and_then(|id| id.parse().ok())
-            .or(file.node_id);
-        let peers = self.peers.as_deref().or(file.peers.as_deref());
-        let peers = peers.map(crate::config::parse_peers).transpose()?;
-        let listed = peers.into_iter().flatten().find(|peer| Some(peer.node.0) == id);
-        let listens = self
-            .cluster_addr
-            .as_ref()
-            .and_then(|addr| crate::config::parse_addr(addr).ok());
-        let listens = listens
-            .or(file.cluster_addr)
-            .filter(|addr| !addr.ip().is_unspecified());
-        let advertised = self.cluster_advertise.clone().or(file.cluster_advertise);
-        Ok(advertised
-            .or(listed.map(|peer| peer.address))
-            .or(listens.map(|addr| addr.to_string())))
-    }
-
-    /// The private key for a cluster, if the options name one.
-    pub fn key<'a>(&'a self, file: &'a Settings) -> Option<&'a Path> {
-        self.cluster_tls_key
-            .as_deref()
-            .or(file.cluster_tls_key.as_deref())
-    }
-
-    /// A cluster cannot be reached without TLS files or --cluster-plain, so these show that one is meant.
-    fn names_cluster(&self, file: &Settings) -> bool {
-        let has_address = !self.nodes.is_empty()
+    /// A cluster cannot be reached without TLS files or --cluster-plain, so these also show that one is meant.
+    fn names_cluster(&self, settings: &Settings) -> bool {
+        !self.nodes.is_empty()
             || self.peers.is_some()
             || self.cluster_addr.is_some()
             || self.cluster_advertise.is_some()
-            || file.cluster_addr.is_some();
-        has_address
-            || !matches!(
-                (self.tls_paths(file), self.plain(file)),
-                ([None, None, None], None | Some(false))
-            )
+            || settings.cluster_addr.is_some()
+            || settings.cluster_tls_ca.is_some()
+            || settings.cluster_tls_cert.is_some()
+            || settings.cluster_tls_key.is_some()
+            || settings.cluster_plain == Some(true)
     }
 
-    fn in_cluster(&self, file: &Settings) -> Result<Reach, ConfigError> {
-        let nodes = if self.nodes.is_empty() {
-            self.own_nodes(file)?
-        } else {
-            self.nodes.clone()
-        };
-        let cluster = self.cluster.clone().or_else(|| file.cluster.clone());
-        let [authority, certificate, key] = self.tls_paths(file);
-        Ok(Reach {
-            cluster: cluster.unwrap_or_else(|| CLUSTER_NAME_DEFAULT.to_owned()),
-            nodes,
-            tls: tls_files(authority, certificate, key, self.plain(file))?,
-        })
-    }
-
-    /// What the settings of a node on this machine say.
-    fn own_nodes(&self, file: &Settings) -> Result<Vec<String>, ConfigError> {
-        let advertised = self
-            .cluster_advertise
-            .clone()
-            .or_else(|| file.cluster_advertise.clone());
-        let listens = self.cluster_addr.clone();
-        let listens = listens.or_else(|| file.cluster_addr.map(|addr| addr.to_string()));
-        let mut nodes: Vec<String> = advertised.into_iter().collect();
-        if let Some(peers) = self.peers.as_ref().or(file.peers.as_ref()) {
-            let peers = crate::config::parse_peers(peers)?;
-            nodes.extend(peers.into_iter().map(|peer| peer.address));
+    /// The cluster addresses to try, in order.
+    fn addresses(&self, settings: &Settings, scope: Scope) -> Result<Vec<String>, ConfigError> {
+        if !self.nodes.is_empty() {
+            return Ok(self.nodes.clone());
         }
-        // Where a node listens is the last choice: it may be every address, and no name that a certificate has.
-        if nodes.is_empty() {
-            nodes.extend(listens.map(|addr| reachable(&addr)));
+        let peers = settings.peers.as_deref().map_or(Ok(Vec::new()), parse_peers)?;
+        let mut nodes = Vec::from_iter(settings.cluster_advertise.clone());
+        // The listen address is the last choice, because a certificate may not name it.
+        let in_file = settings.cluster_addr.map(|addr| addr.to_string());
+        let listen = self.cluster_addr.clone().or(in_file);
+        if scope == Scope::OwnNode {
+            let listed = peers.iter().find(|peer| Some(peer.node.0) == settings.node_id);
+            nodes.extend(listed.map(|peer| peer.address.clone()));
+            let bound = listen.as_deref().and_then(|addr| parse_addr(addr).ok());
+            let bound = bound.filter(|addr| !addr.ip().is_unspecified());
+            nodes.extend(bound.map(|addr| addr.to_string()));
+            if let Some(own) = nodes.first() {
+                return Ok(vec![own.clone()]);
+            }
         }
+        nodes.extend(peers.into_iter().map(|peer| peer.address));
         if nodes.is_empty() {
-            nodes.push(NODE_DEFAULT.to_owned());
+            let listen = listen.unwrap_or_else(|| NODE_DEFAULT.into());
+            nodes.push(match listen.parse::<SocketAddr>() {
+                // Also for `[::]`, because existing certificates may name only this loopback address.
+                Ok(addr) if addr.ip().is_unspecified() => format!("127.0.0.1:{}", addr.port()),
+                _ => listen,
+            });
         }
         Ok(nodes)
     }
-
-    /// The CA, the certificate and the key.
-    fn tls_paths(&self, file: &Settings) -> [Option<PathBuf>; 3] {
-        let given = |own: &Option<PathBuf>, file: &Option<PathBuf>| own.clone().or_else(|| file.clone());
-        [
-            given(&self.cluster_tls_ca, &file.cluster_tls_ca),
-            given(&self.cluster_tls_cert, &file.cluster_tls_cert),
-            given(&self.cluster_tls_key, &file.cluster_tls_key),
-        ]
-    }
-
-    fn plain(&self, file: &Settings) -> Option<bool> {
-        self.cluster_plain.or(file.cluster_plain)
-    }
 }
 
-/// An address at which to ask a node that listens on this one: every address means this machine, too.
-fn reachable(listens: &str) -> String {
-    match listens.parse::<SocketAddr>() {
-        Ok(addr) if addr.ip().is_unspecified() => format!("127.0.0.1:{}", addr.port()),
-        _ => listens.to_owned(),
-    }
+/// The socket of the node that has these settings; `None` if it has no data directory.
+pub(super) fn own_socket(settings: &Settings) -> Option<PathBuf> {
+    let default = (settings.metadata != Some(MetadataMode::Store)).then_some(Path::new(DATA_DIR_DEFAULT));
+    settings.data_dir.as_deref().or(default).map(socket_in)
+}
+
+fn at_socket(path: &Path) -> Result<Reach, ConfigError> {
+    let absolute = std::path::absolute(path).map_err(|cause| ConfigError::unreadable(path, cause))?;
+    let address = absolute.into_os_string().into_string();
+    let address =
+        address.map_err(|path| ConfigError::Invalid(format!("the path {path:?} is not valid UTF-8")))?;
+    Ok(Reach {
+        cluster: CLUSTER_NAME_DEFAULT.to_owned(),
+        nodes: vec![address],
+        tls: None,
+    })
 }
 
 pub(super) fn host_and_port(text: &str) -> Result<String, String> {
@@ -268,6 +226,10 @@ pub(super) fn host_and_port(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
+    fn resolve(args: &ReachArgs) -> Result<Reach, ConfigError> {
+        args.resolve(args.settings()?, Scope::AnyNode)
+    }
+
     fn plain() -> ReachArgs {
         ReachArgs {
             cluster_plain: Some(true),
@@ -277,7 +239,7 @@ mod tests {
 
     #[test]
     fn without_settings_a_node_on_this_machine_is_asked() {
-        let reach = plain().resolve().unwrap();
+        let reach = resolve(&plain()).unwrap();
         assert_eq!(
             (reach.cluster.as_str(), &reach.nodes[..]),
             ("millrace", &["127.0.0.1:9080".to_owned()][..])
@@ -292,17 +254,31 @@ mod tests {
             cluster_addr: Some("0.0.0.0:7001".into()),
             ..plain()
         };
-        assert_eq!(own.resolve().unwrap().nodes, ["a:7001", "b:7002"]);
+        assert_eq!(resolve(&own).unwrap().nodes, ["a:7001", "b:7002"]);
         let named = ReachArgs {
             nodes: vec!["c:7003".into()],
             ..own
         };
-        assert_eq!(named.resolve().unwrap().nodes, ["c:7003"]);
+        assert_eq!(resolve(&named).unwrap().nodes, ["c:7003"]);
         let added = ReachArgs {
             cluster_addr: Some("0.0.0.0:7004".into()),
             ..plain()
         };
-        assert_eq!(added.resolve().unwrap().nodes, ["127.0.0.1:7004"]);
+        assert_eq!(resolve(&added).unwrap().nodes, ["127.0.0.1:7004"]);
+    }
+
+    #[test]
+    fn only_the_own_node_is_used_if_the_settings_identify_it() {
+        for (line, expected) in [
+            ("cluster-advertise = 'c:3'", "c:3"),
+            ("node-id = 2", "b:2"),
+            ("cluster-addr = '127.0.0.1:4'", "127.0.0.1:4"),
+            ("cluster-addr = '0.0.0.0:4'", "a:1,b:2"),
+        ] {
+            let settings = Settings::from_toml(&format!("peers = '1=a:1,2=b:2'\n{line}")).unwrap();
+            let nodes = plain().addresses(&settings, Scope::OwnNode).unwrap();
+            assert_eq!(nodes.join(","), expected);
+        }
     }
 
     #[test]
@@ -315,7 +291,7 @@ mod tests {
             config: Some(file.path().to_owned()),
             ..ReachArgs::default()
         };
-        let reach = args.resolve().unwrap();
+        let reach = resolve(&args).unwrap();
         assert_eq!(
             (reach.cluster.as_str(), &reach.nodes[..]),
             ("eu", &["127.0.0.1:7001".to_owned()][..])
@@ -325,7 +301,7 @@ mod tests {
 
     #[test]
     fn talking_in_clear_is_asked_for_and_never_assumed() {
-        let refused = |args: ReachArgs| args.resolve().unwrap_err().to_string();
+        let refused = |args: ReachArgs| resolve(&args).unwrap_err().to_string();
         let unsaid = ReachArgs {
             nodes: vec!["a:7001".into()],
             ..ReachArgs::default()
@@ -352,7 +328,7 @@ mod tests {
                 config: Some(file.path().to_owned()),
                 ..args
             };
-            args.resolve().map(|reach| reach.socket().map(Path::to_owned))
+            resolve(&args).map(|reach| reach.socket().map(Path::to_owned))
         };
         let none = ReachArgs::default;
         let default = socket("", none()).unwrap().unwrap();

@@ -10,8 +10,7 @@ use tonic::{Request, Status};
 use tower::ServiceExt;
 
 use super::audited::fingerprint;
-use super::client::MESSAGE_BYTES_MAX;
-use super::pb;
+use crate::admin::{MESSAGE_BYTES_MAX, pb};
 
 /// The paths that operators may request, with everything below them.
 const PATHS: [&str; 2] = ["/v1/access-tokens", "/v1/metrics"];

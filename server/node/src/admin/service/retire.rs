@@ -11,7 +11,7 @@ use serde_json::json;
 use tonic::Status;
 
 use super::audited::Audited;
-use super::service::{AdminParts, status};
+use super::{AdminParts, status};
 
 const WHY: &str = "requested by an operator";
 

@@ -9,9 +9,10 @@ use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_raft::group::{Asked, Upgrade};
 use millrace_raft::identity::Member;
 use millrace_server_channel::peer::pb::Condition;
+use millrace_server_cluster::caches::Heard;
 use millrace_server_cluster::leader::observed::ObservedNode;
 
-use super::pb;
+use crate::admin::pb;
 
 /// The cluster at one moment, as this node knows it.
 pub struct View {
@@ -87,19 +88,21 @@ fn state(member: bool, record: Option<&NodeRecord>, observed: Option<&ObservedNo
     }
 }
 
-pub fn state_name(state: pb::State) -> &'static str {
-    match state {
-        pb::State::Unknown => "unknown",
-        pb::State::Alive => "alive",
-        pb::State::Silent => "silent",
-        pb::State::Expired => "expired",
-        pb::State::Draining => "draining",
-        pb::State::Joining => "joining",
-        pb::State::Removed => "removed",
-    }
+pub fn caches(heard: Vec<Heard>) -> Vec<pb::Cache> {
+    let described = heard.into_iter().map(|Heard { cache, said, in_use }| pb::Cache {
+        cache: cache.0,
+        conditions: said.conditions.iter().map(condition).collect(),
+        zone: said.zone,
+        address: said.address,
+        in_use,
+        express: said.express,
+        bytes: said.bytes,
+        capacity_bytes: said.capacity_bytes,
+    });
+    described.collect()
 }
 
-pub(super) fn condition(said: &Condition) -> pb::Condition {
+fn condition(said: &Condition) -> pb::Condition {
     pb::Condition {
         name: said.name.clone(),
         why: said.why.clone(),

@@ -2,8 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::reach::host_and_port;
-pub use super::reach::{Reach, ReachArgs};
+use crate::admin::reach::{ReachArgs, host_and_port};
 
 /// Inspect a cluster and manage its membership
 ///

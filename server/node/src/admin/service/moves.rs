@@ -8,7 +8,7 @@ use millrace_server_channel::message::Refusal;
 use millrace_server_cluster::leader::balance::{Change, Entry, Outcome};
 use tonic::Status;
 
-use super::pb::{self, MoveStreamRequest};
+use crate::admin::pb::{self, MoveStreamRequest};
 
 /// The stream, and the channel that it is on.
 pub fn find(state: &StateReader, request: &MoveStreamRequest) -> Result<(StreamId, ChannelId), Status> {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::client::Seen;
-use super::pb::{self, State};
+use super::ClusterStatus;
+use crate::admin::pb::{self, State};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
@@ -51,11 +51,13 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-pub fn verdict(seen: &Seen) -> Verdict {
-    if seen.has_leader() {
-        led(seen.best())
-    } else {
-        Verdict::NoLeader(leaderless(seen))
+impl ClusterStatus {
+    pub fn verdict(&self) -> Verdict {
+        if self.has_leader() {
+            led(self.best())
+        } else {
+            Verdict::NoLeader(leaderless(self))
+        }
     }
 }
 
@@ -124,7 +126,7 @@ fn said_by_nodes(nodes: &[pb::Node]) -> (Vec<String>, Vec<String>) {
     for node in nodes.iter().filter(|node| node.member) {
         for condition in &node.conditions {
             // A cluster does without any of its frontends and workers.
-            let degrades = condition.degrades && !node.frontend && !node.worker;
+            let degrades = condition.degrades && !node.is_transient();
             let by = said.entry((&condition.why, degrades)).or_default();
             if !by.contains(&node.node) {
                 by.push(node.node);
@@ -144,11 +146,13 @@ fn said_by_nodes(nodes: &[pb::Node]) -> (Vec<String>, Vec<String>) {
 }
 
 /// Why there is no leader, as far as the nodes that answered know.
-fn leaderless(seen: &Seen) -> String {
-    let best = seen.best();
+fn leaderless(status: &ClusterStatus) -> String {
+    let best = status.best();
     let voters: Vec<&pb::Node> = best.nodes.iter().filter(|node| node.voter).collect();
-    let answers = |voter: &pb::Node| seen.answers.values().any(|answer| answer.node == voter.node);
-    let answering = voters.iter().filter(|voter| answers(voter)).count();
+    let answering = voters
+        .iter()
+        .filter(|voter| status.has_answered(voter.node))
+        .count();
     let quorum = voters.len() / 2 + 1;
     let counted = format!(
         "{answering} of {} voters {} reachable, quorum requires {quorum}",
@@ -156,20 +160,20 @@ fn leaderless(seen: &Seen) -> String {
         if answering == 1 { "is" } else { "are" },
     );
     let why_silent = |node: &pb::Node| {
-        let why = seen.silent.get(&node.cluster_address);
+        let why = status.silent.get(&node.cluster_address);
         why.map_or("no response", String::as_str)
     };
     // A node that still serves under its leader shows that the majority may only be unreachable from here.
     let is_led = best.serving && best.remark.is_empty();
     if let Some(leader) = best.leader.filter(|_| is_led || answering >= quorum) {
-        let why = seen.node(leader).map_or("no response", why_silent);
+        let why = status.node(leader).map_or("no response", why_silent);
         return format!(
             "node {} reports that node {leader} is the leader, but it is unreachable from here: {why}; \
              {counted}",
             best.node
         );
     }
-    let remarks = seen.answers.values().filter(|answer| !answer.remark.is_empty());
+    let remarks = status.answers.values().filter(|answer| !answer.remark.is_empty());
     let mut remarks: Vec<String> = remarks
         .map(|answer| format!("node {}: {}", answer.node, answer.remark))
         .collect();
@@ -185,7 +189,7 @@ fn leaderless(seen: &Seen) -> String {
                     reach each other";
         return with_remarks(text.to_owned(), &remarks);
     }
-    let silent = voters.iter().filter(|voter| !answers(voter));
+    let silent = voters.iter().filter(|voter| !status.has_answered(voter.node));
     remarks.extend(silent.map(|voter| format!("node {}: {}", voter.node, why_silent(voter))));
     with_remarks(format!("the majority is down or cut off: {counted}"), &remarks)
         + ". Start the missing voters or restore the network; only if their disks are lost for good, see \
@@ -206,10 +210,9 @@ pub fn too_few_without(nodes: &[pb::Node], node: u64) -> Option<String> {
         .iter()
         .filter(|other| other.voter && other.node != node)
         .collect();
-    let silent = |other: &pb::Node| matches!(other.state(), State::Silent | State::Expired);
     let answering = left
         .iter()
-        .filter(|other| other.answers == Some(true) && !silent(other))
+        .filter(|other| other.answers == Some(true) && !other.is_unreachable())
         .count();
     if left.is_empty() {
         return Some(format!(
@@ -339,8 +342,8 @@ mod tests {
             leader: None,
             ..leader(three())
         };
-        let seen = |answers: Vec<(&str, pb::DescribeResponse)>| {
-            Seen::new(
+        let status = |answers: Vec<(&str, pb::DescribeResponse)>| {
+            ClusterStatus::new(
                 answers
                     .into_iter()
                     .map(|(address, answer)| (address.to_owned(), answer))
@@ -349,7 +352,7 @@ mod tests {
             )
             .unwrap()
         };
-        let one = seen(vec![(
+        let one = status(vec![(
             "host-3:9080",
             pb::DescribeResponse {
                 node: 3,
@@ -357,7 +360,7 @@ mod tests {
             },
         )]);
         assert_eq!(
-            verdict(&one).to_string(),
+            one.verdict().to_string(),
             "no leader: the majority is down or cut off: 1 of 3 voters is reachable, quorum requires 2 \
              (node 1: connection refused; node 2: no response). Start the missing voters or restore the \
              network; only if their disks are lost for good, see `millrace recover --help`"
@@ -367,7 +370,9 @@ mod tests {
             leader: Some(1),
             ..follower
         };
-        let text = verdict(&seen(vec![("host-3:9080", led_by_the_dead.clone())])).to_string();
+        let text = status(vec![("host-3:9080", led_by_the_dead.clone())])
+            .verdict()
+            .to_string();
         assert!(
             text.contains("node 1 is the leader") && text.contains("connection refused"),
             "{text}"
@@ -379,7 +384,7 @@ mod tests {
                 remark: remark.into(),
                 ..led_by_the_dead.clone()
             };
-            let text = verdict(&seen(vec![("host-3:9080", survivor)])).to_string();
+            let text = status(vec![("host-3:9080", survivor)]).verdict().to_string();
             assert!(text.contains("the majority is down"), "{text}");
         }
     }
