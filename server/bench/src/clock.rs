@@ -48,8 +48,4 @@ impl Window {
     pub fn contains(&self, at: Nanos) -> bool {
         (self.start..self.end).contains(&at)
     }
-
-    pub fn seconds(&self) -> f64 {
-        self.end.saturating_sub(self.start) as f64 / 1e9
-    }
 }

@@ -17,10 +17,10 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod args;
-pub mod batch;
-pub mod chain;
-pub mod clock;
-pub mod driver;
+mod batch;
+mod chain;
+mod clock;
+mod driver;
 mod grpc;
 mod limit;
 mod meter;
@@ -31,13 +31,13 @@ mod process;
 mod progress;
 pub mod report;
 mod round;
-pub mod s2s;
-pub mod schedule;
-pub mod sink;
+mod s2s;
+mod schedule;
+mod sink;
 mod site;
 mod usage;
-pub mod verify;
-pub mod versus;
+mod verify;
+mod versus;
 mod workers;
 mod workload;
 

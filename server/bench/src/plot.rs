@@ -75,11 +75,6 @@ pub struct Panel<'a> {
     pub lines: Vec<(String, Vec<(f64, f64)>)>,
 }
 
-/// One panel with lines over seconds, each with its name.
-pub fn over_time(title: &str, lines: Vec<(String, Vec<(f64, f64)>)>) -> Result<String> {
-    stacked(vec![Panel { title, lines }], &[])
-}
-
 /// Panels above one another. Each mark is a labelled vertical line at its second.
 pub fn stacked(panels: Vec<Panel<'_>>, marks: &[(f64, String)]) -> Result<String> {
     let rows = panels.len().max(1);

@@ -62,10 +62,6 @@ impl Verifier {
         self.next
     }
 
-    pub fn chain(&self) -> Chain {
-        self.chain
-    }
-
     /// Checks what was delivered next. `seen` learns when its records were meant to be sent, in order: a time, and how
     /// many records in a row have it. Of foreign content it learns nothing.
     pub fn delivery(

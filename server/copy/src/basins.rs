@@ -6,7 +6,7 @@ use millrace_api::config::Cipher;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{BasinConfig, BasinImport, CreateBasinRequest, EnsureBasinRequest, Rfc3339};
 use millrace_api::name::BasinName;
-use millrace_http_client::{Endpoint, Error, Result, if_found, with_json};
+use millrace_http_client::{Error, Result, if_found};
 use reqwest::Method;
 
 use crate::copier::Copier;
@@ -27,7 +27,7 @@ pub async fn of_source(copier: &Copier) -> Result<Vec<Arc<Basin>>> {
         if !copier.selection.has_basin(&info.name) {
             continue;
         }
-        match copier.retry(|| config(&copier.source, &info.name)).await {
+        match copier.retry(|| copier.source.basin_config(&info.name)).await {
             Err(error) if error.is_deleted_at_source() => {}
             config => basins.push(Arc::new(Basin {
                 name: info.name.clone(),
@@ -39,15 +39,9 @@ pub async fn of_source(copier: &Copier) -> Result<Vec<Arc<Basin>>> {
     Ok(basins)
 }
 
-async fn config(endpoint: &Endpoint, basin: &BasinName) -> Result<BasinConfig> {
-    endpoint
-        .call(endpoint.account(Method::GET, &format!("basins/{basin}")))
-        .await
-}
-
 /// The cipher that a stream gets if it is created in the target's basin through S2's API.
 pub async fn target_cipher(copier: &Copier, basin: &Basin) -> Result<Option<Cipher>> {
-    let existing = if_found(config(&copier.target, &basin.name).await)?;
+    let existing = if_found(copier.target.basin_config(&basin.name).await)?;
     Ok(existing.as_ref().unwrap_or(&basin.config).stream_cipher)
 }
 
@@ -56,7 +50,7 @@ pub async fn target_cipher(copier: &Copier, basin: &Basin) -> Result<Option<Ciph
 pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
     let (target, name) = (&copier.target, &basin.name);
     let is_in_use = copier.in_use.lock().contains(name);
-    if if_found(config(target, name).await)?.is_none() {
+    if if_found(target.basin_config(name).await)?.is_none() {
         let mut config = basin.config.clone();
         config.create_stream_on_append &= is_in_use;
         config.create_stream_on_read &= is_in_use;
@@ -65,10 +59,7 @@ pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
             config: Some(config),
             location: None,
         };
-        match target
-            .fetch(with_json(target.account(Method::POST, "basins"), &body))
-            .await
-        {
+        match target.account(Method::POST, "basins").json(&body).fetch().await {
             Err(error) if !error.has_code(ErrorCode::ResourceAlreadyExists) => return Err(error),
             _ => {}
         }
@@ -132,7 +123,7 @@ pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
     let request = copier
         .target
         .account(Method::PUT, &format!("basins/{}", basin.name));
-    copier.target.fetch(with_json(request, &body)).await.map(drop)
+    request.json(&body).fetch().await.map(drop)
 }
 
 /// Lets clients create streams in the basin.
@@ -148,18 +139,16 @@ pub async fn release(copier: &Copier, basin: &BasinName) -> Result<()> {
 }
 
 pub async fn hold(copier: &Copier, basin: &BasinName) -> Result<BasinImport> {
-    let request = copier
-        .target
-        .account(Method::GET, &format!("basins/{basin}/import"));
-    copier.target.call(request).await
+    let path = format!("basins/{basin}/import");
+    copier.target.account(Method::GET, &path).call().await
 }
 
 async fn set_hold(copier: &Copier, basin: &BasinName, seen: BasinImport, importing: bool) -> Result<()> {
     let request = copier
         .target
         .account(Method::PUT, &format!("basins/{basin}/import"));
-    let request = with_json(request, &BasinImport { importing, ..seen });
-    if copier.target.call::<BasinImport>(request).await?.importing != importing {
+    let request = request.json(&BasinImport { importing, ..seen });
+    if request.call::<BasinImport>().await?.importing != importing {
         return Err(Error::Temporary(format!(
             "another copy is changing basin {basin} at the target"
         )));

@@ -8,7 +8,7 @@ use anyhow::{bail, ensure};
 use millrace_api::json::{ImportId, ImportSupport, StreamExport};
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::SeqNum;
-use millrace_http_client::{Endpoint, Error, Result, Shared, Side};
+use millrace_http_client::{Endpoint, Error, Resend, Result, Shared, Side};
 use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::time::Instant;
@@ -113,7 +113,7 @@ impl Copier {
 
     /// `None` if the endpoint has only S2's API.
     async fn support(&self, endpoint: &Endpoint) -> Result<Option<ImportSupport>> {
-        let ask = || endpoint.call::<ImportSupport>(endpoint.account(Method::GET, "import"));
+        let ask = || endpoint.account(Method::GET, "import").call::<ImportSupport>();
         match self.retry(ask).await {
             Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Ok(None),
             // Millrace allows this route for every token, but a gateway may refuse every path that it does not know.
@@ -155,7 +155,7 @@ impl Copier {
         let mut backoff = BACKOFF_MIN;
         loop {
             let error = match attempt().await {
-                Err(error) if error.is_temporary() => error,
+                Err(error) if Resend::Idempotent.allows(&error) => error,
                 done => return done,
             };
             let work = self.progress.work();
@@ -176,10 +176,7 @@ impl Copier {
 
 /// Fails if the endpoint is unreachable or rejects the request. One that is busy or still starting passes.
 async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
-    match endpoint
-        .fetch(endpoint.account(Method::GET, "basins?limit=1"))
-        .await
-    {
+    match endpoint.account(Method::GET, "basins?limit=1").fetch().await {
         Err(Error::Certificate(why)) => {
             let flag = endpoint.side.flag();
             bail!("{why}; to trust a private CA, pass {flag}-ca")

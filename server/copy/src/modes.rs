@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use millrace_api::json::{BasinConfig, BasinInfo, Rfc3339};
 use millrace_api::name::BasinName;
-use millrace_http_client::{Error, if_found};
+use millrace_http_client::{Error, Resend, if_found};
 use tokio::time::{Instant, sleep};
 
 use crate::args::Mode;
@@ -229,7 +229,7 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
         let expected = copier.tally.lock().streams;
         copier.progress.phase(&phase, expected);
         let tally = match follow_pass(copier, &mut prepared).await {
-            Err(error) if error.is_temporary() => {
+            Err(error) if Resend::Idempotent.allows(&error) => {
                 copier.progress.retrying(&error);
                 sleep(PASS_PAUSE_MIN).await;
                 continue;

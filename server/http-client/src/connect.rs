@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use millrace_api::{printable, text};
-use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
-use reqwest::{Certificate, Client, Version, redirect};
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue, InvalidHeaderValue};
+use reqwest::{Certificate, Client, ClientBuilder, Version, redirect};
 use url::Url;
 
 use super::{BASIN_PLACEHOLDER, Endpoint};
@@ -16,7 +16,8 @@ use crate::error::{self, Side};
 const S2_ACCOUNT_URL: &str = "https://a.s2.dev";
 const S2_BASIN_URL: &str = "https://{basin}.b.s2.dev";
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time to connect, including the TLS handshake.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that does not answer a ping within this time is replaced.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Bytes that one response may receive before they are read. This is what limits memory.
@@ -115,19 +116,23 @@ impl Endpoint {
     }
 }
 
+/// Use this instead of `Client::builder`, whose `build` panics without a TLS provider.
+pub fn client_builder() -> ClientBuilder {
+    // It fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Client::builder().connect_timeout(CONNECT_TIMEOUT)
+}
+
 fn client(
     version: Version,
     headers: HeaderMap,
     trusted: Option<Vec<Certificate>>,
     insecure: bool,
 ) -> reqwest::Result<Client> {
-    // It fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = Client::builder()
+    let builder = client_builder()
         .default_headers(headers)
         // A redirect would take encryption keys to another host.
         .redirect(redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
         .tls_danger_accept_invalid_certs(insecure)
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
@@ -155,10 +160,15 @@ fn headers(settings: &Settings<'_>) -> Result<HeaderMap> {
             )
         })?),
     };
+    authorization(token.as_deref().map(text::trim))
+        .with_context(|| format!("the token for the {} must be one line of text", settings.side))
+}
+
+/// The headers that present an access token. They are empty without one.
+pub fn authorization(token: Option<&str>) -> Result<HeaderMap, InvalidHeaderValue> {
     let mut headers = HeaderMap::new();
     if let Some(token) = token {
-        let mut value = HeaderValue::from_str(&format!("Bearer {}", text::trim(&token)))
-            .with_context(|| format!("the token for the {} must be one line of text", settings.side))?;
+        let mut value = HeaderValue::from_str(&format!("Bearer {token}"))?;
         value.set_sensitive(true);
         headers.insert(AUTHORIZATION, value);
     }
@@ -240,7 +250,7 @@ mod tests {
             };
             let endpoint = Endpoint::new(&settings, 1).unwrap();
             let request = endpoint.in_basin(&"my-basin".parse().unwrap(), Method::GET, "streams");
-            let request = request.build().unwrap();
+            let request = request.builder.build().unwrap();
             (
                 request.url().to_string(),
                 request.headers().contains_key("s2-basin"),

@@ -76,6 +76,14 @@ pub struct Refusal {
     pub error: Option<ErrorBody>,
 }
 
+impl Refusal {
+    /// `None` for a proxy's error page, or a code that this release does not know.
+    pub fn code(&self) -> Option<ErrorCode> {
+        let text = &self.error.as_ref()?.code;
+        ErrorCode::ALL.iter().copied().find(|code| code.as_str() == text)
+    }
+}
+
 impl Error {
     pub fn refused(side: Side, status: u16, body: Bytes) -> Self {
         let error = json::parse(&body).ok();
@@ -95,7 +103,7 @@ impl Error {
     }
 
     pub fn has_code(&self, code: ErrorCode) -> bool {
-        matches!(self, Self::Refused(Refusal { error: Some(error), .. }) if error.code == code.as_str())
+        matches!(self, Self::Refused(refusal) if refusal.code() == Some(code))
     }
 
     /// Whether Millrace refused a write to its audit basin. The API has no code for that, only this message.
@@ -105,7 +113,7 @@ impl Error {
                 if error.message.contains("the audit basin is read-only"))
     }
 
-    fn is_from(&self, side: Side) -> bool {
+    pub(crate) fn is_from(&self, side: Side) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.side == side)
     }
 
@@ -137,14 +145,6 @@ impl Error {
         matches!(self, Self::Deleted)
             || (self.is_from(Side::Source) && (self.is_not_found() || self.is_being_deleted()))
     }
-
-    pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Temporary(_) | Self::Certificate(_))
-            || matches!(self.status(), Some(408 | 429 | 499 | 500 | 502..=599))
-            || self.has_code(ErrorCode::TransactionConflict)
-            // The name becomes free again.
-            || (self.is_from(Side::Target) && self.is_being_deleted() && !self.is_held_by_forks())
-    }
 }
 
 impl fmt::Display for Refusal {
@@ -154,7 +154,6 @@ impl fmt::Display for Refusal {
             Some(error) => write!(f, "the {side} answered {}: {}", error.code, error.message)?,
             None => write!(f, "the {side} answered HTTP {status}")?,
         }
-        let code = self.error.as_ref().map(|error| &*error.code);
         if *status == 401 {
             let flag = side.flag();
             let variable = flag.trim_start_matches('-').to_uppercase();
@@ -162,7 +161,7 @@ impl fmt::Display for Refusal {
                 f,
                 "; give a valid token in MILLRACE_{variable}_TOKEN or {flag}-token-file"
             )?;
-        } else if code == Some(ErrorCode::DecryptionFailed.as_str()) {
+        } else if self.code() == Some(ErrorCode::DecryptionFailed) {
             f.write_str("; its key in --keys is wrong")?;
         }
         Ok(())
@@ -179,14 +178,6 @@ mod tests {
             code.status(),
             json::to_vec(&ErrorBody::new(code, "why")).into(),
         )
-    }
-
-    #[test]
-    fn every_retryable_code_is_temporary() {
-        for &code in ErrorCode::ALL {
-            let expected = code.retryable() || code == ErrorCode::ClientHangup;
-            assert_eq!(refused(Side::Source, code).is_temporary(), expected, "{code}");
-        }
     }
 
     #[test]

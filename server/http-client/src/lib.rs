@@ -1,9 +1,16 @@
-//! A client of S2's API, for `millrace copy` and the data commands. Nothing here retries.
+//! The HTTP client of the `millrace` program's commands. Applications use `millrace-client` instead.
+//!
+//! - `copy` and the data commands send a [`Request`] to an [`Endpoint`]. [`Resend`] decides whether a failed one may be
+//!   sent again; each command decides when, and for how long.
+//! - `bench` reads its sessions with [`Messages`], but on connections of its own, and never resends.
+//! - The operator commands start from [`client_builder`], and make one attempt.
 
 mod connect;
 mod error;
 mod list;
+mod messages;
 mod records;
+mod resend;
 mod session;
 mod stream;
 
@@ -12,18 +19,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millrace_api::json;
+use millrace_api::json::{self, BasinConfig};
 use millrace_api::name::BasinName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, Method, RequestBuilder, Response, Version};
+use reqwest::{Body, Client, Method, RequestBuilder, Response, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::connect::Settings;
+pub use self::connect::{CONNECT_TIMEOUT, Settings, authorization, client_builder};
 pub use self::error::{Error, Refusal, Result, Side};
+pub use self::messages::{Messages, Transport};
 pub use self::records::trim_point;
-pub use self::session::{Frames, Messages, Reader};
+pub use self::resend::Resend;
+pub use self::session::{Frames, Reader};
 pub use self::stream::StreamApi;
 
 /// Longest silence of an endpoint that owes an answer. Ending an import may take 30 seconds.
@@ -31,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest response outside sessions. A page of the longest names, fully escaped, is less than half of it.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Stands for the basin's name in a basin URL.
-const BASIN_PLACEHOLDER: &str = "{basin}";
+pub const BASIN_PLACEHOLDER: &str = "{basin}";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// One server.
@@ -53,35 +61,34 @@ impl Endpoint {
         &self.clients[self.turn.fetch_add(1, Ordering::Relaxed) % self.clients.len()]
     }
 
-    /// A request to the account's routes. `path` follows `/v1/`.
-    pub fn account(&self, method: Method, path: &str) -> RequestBuilder {
-        self.client().request(method, format!("{}/v1/{path}", self.url))
-    }
-
-    /// A request to the routes inside a basin.
-    pub fn in_basin(&self, basin: &BasinName, method: Method, path: &str) -> RequestBuilder {
-        let base = self.basin_url.replace(BASIN_PLACEHOLDER, basin);
-        let request = self.client().request(method, format!("{base}/v1/{path}"));
-        if self.basin_url.contains(BASIN_PLACEHOLDER) {
-            request
-        } else {
-            request.header("s2-basin", basin.as_str())
+    fn request(&self, method: Method, url: String) -> Request<'_> {
+        Request {
+            endpoint: self,
+            builder: self.client().request(method, url),
         }
     }
 
-    /// Sends the request and parses the JSON of its response.
-    pub async fn call<T: DeserializeOwned>(&self, request: RequestBuilder) -> Result<T> {
-        json::parse(&self.fetch(request).await?).map_err(|error| self.invalid(error))
+    /// A request to the account's routes. `path` follows `/v1/`.
+    pub fn account(&self, method: Method, path: &str) -> Request<'_> {
+        self.request(method, format!("{}/v1/{path}", self.url))
     }
 
-    /// Sends the request and returns the body of its response.
-    pub async fn fetch(&self, request: RequestBuilder) -> Result<Bytes> {
-        let response = self.send(request).await?;
-        self.body(response).await
+    /// A request to the routes inside a basin.
+    pub fn in_basin(&self, basin: &BasinName, method: Method, path: &str) -> Request<'_> {
+        let base = self.basin_url.replace(BASIN_PLACEHOLDER, basin);
+        let request = self.request(method, format!("{base}/v1/{path}"));
+        if self.basin_url.contains(BASIN_PLACEHOLDER) {
+            request
+        } else {
+            request.header("s2-basin", basin)
+        }
     }
 
-    /// Returns once the headers of a successful response have arrived.
-    pub async fn send(&self, request: RequestBuilder) -> Result<Response> {
+    pub async fn basin_config(&self, basin: &BasinName) -> Result<BasinConfig> {
+        self.account(Method::GET, &format!("basins/{basin}")).call().await
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Response> {
         let response = self.in_time(request.send()).await?;
         if response.status().is_success() {
             return Ok(response);
@@ -150,10 +157,43 @@ fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
 
 pub type Shared = Arc<Endpoint>;
 
-pub fn with_json(request: RequestBuilder, body: &impl Serialize) -> RequestBuilder {
-    request
-        .header(CONTENT_TYPE, "application/json")
-        .body(json::to_vec(body))
+#[must_use]
+pub struct Request<'a> {
+    endpoint: &'a Endpoint,
+    builder: RequestBuilder,
+}
+
+impl Request<'_> {
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        self.builder = self.builder.header(name, value);
+        self
+    }
+
+    fn body(mut self, body: impl Into<Body>) -> Self {
+        self.builder = self.builder.body(body);
+        self
+    }
+
+    pub fn json(self, body: &impl Serialize) -> Self {
+        self.header("content-type", "application/json")
+            .body(json::to_vec(body))
+    }
+
+    /// Returns once the headers of a successful response have arrived.
+    pub async fn send(self) -> Result<Response> {
+        self.endpoint.send(self.builder).await
+    }
+
+    /// Returns the body of a successful response.
+    pub async fn fetch(self) -> Result<Bytes> {
+        self.endpoint.body(self.send().await?).await
+    }
+
+    /// Parses the JSON of a successful response.
+    pub async fn call<T: DeserializeOwned>(self) -> Result<T> {
+        let endpoint = self.endpoint;
+        json::parse(&self.fetch().await?).map_err(|error| endpoint.invalid(error))
+    }
 }
 
 /// `None` if the basin or stream does not exist.

@@ -18,7 +18,7 @@ impl Endpoint {
                 None => "basins".to_owned(),
                 Some(last) => format!("basins?start_after={}", last.name),
             };
-            let page: ListBasinsResponse = self.call(self.account(Method::GET, &path)).await?;
+            let page: ListBasinsResponse = self.account(Method::GET, &path).call().await?;
             if page.has_more && page.basins.last().map(name_of) <= basins.last().map(name_of) {
                 return Err(self.invalid("the list of basins does not advance"));
             }
@@ -33,7 +33,8 @@ impl Endpoint {
     /// The stream of this name, also if it is being deleted. Unlike a read, this never creates it.
     pub async fn stream_info(&self, basin: &BasinName, name: &StreamName) -> Result<Option<StreamInfo>> {
         let path = format!("streams?prefix={}&limit=1", escaped(name));
-        let page = self.call::<ListStreamsResponse>(self.in_basin(basin, Method::GET, &path));
+        let request = self.in_basin(basin, Method::GET, &path);
+        let page = request.call::<ListStreamsResponse>();
         let streams = if_found(page.await)?.map_or_else(Vec::new, |page| page.streams);
         Ok(streams.into_iter().find(|stream| stream.name == *name))
     }
@@ -45,7 +46,7 @@ impl Endpoint {
         after: Option<&StreamName>,
     ) -> Result<(Vec<StreamInfo>, bool)> {
         let request = self.in_basin(basin, Method::GET, &page_path("streams", after));
-        let page = if_found(self.call::<ListStreamsResponse>(request).await)?;
+        let page = if_found(request.call::<ListStreamsResponse>().await)?;
         Ok(page.map(|page| (page.streams, page.has_more)).unwrap_or_default())
     }
 
@@ -56,7 +57,7 @@ impl Endpoint {
         after: Option<&StreamName>,
     ) -> Result<(Vec<StreamImport>, bool)> {
         let request = self.in_basin(basin, Method::GET, &page_path("imports", after));
-        let page = if_found(self.call::<ListImportsResponse>(request).await)?;
+        let page = if_found(request.call::<ListImportsResponse>().await)?;
         Ok(page.map(|page| (page.streams, page.has_more)).unwrap_or_default())
     }
 }

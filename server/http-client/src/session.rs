@@ -6,75 +6,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::future::BoxFuture;
 use millrace_api::json::TailResponse;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{AppendAck, SequencedRecord};
-use millrace_api::s2s::{Frame, FrameDecoder};
+use millrace_api::s2s::FrameError;
 use prost::Message;
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Body, Method, RequestBuilder, Response};
+use reqwest::{Body, Method, Response};
 use tokio::time::Instant;
 
-use super::{Shared, StreamApi};
+use super::{Messages, Request, Shared, StreamApi, Transport};
 use crate::error::{Error, Result};
 use crate::records;
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The messages of one session's response.
-pub struct Messages {
-    endpoint: Shared,
-    /// Sent by the first call of `open` or `next`.
-    request: Option<BoxFuture<'static, Result<Response>>>,
-    response: Option<Response>,
-    decoder: FrameDecoder,
-    received: Bytes,
+impl Transport for Shared {
+    type Body = Response;
+    type Error = Error;
+
+    async fn chunk(&self, body: &mut Response) -> Result<Option<Bytes>> {
+        self.in_time(body.chunk()).await
+    }
+
+    fn refused(&self, status: u16, body: Bytes) -> Error {
+        Error::refused(self.side, status, body)
+    }
+
+    fn malformed(&self, error: FrameError) -> Error {
+        self.invalid(error)
+    }
 }
 
 impl Messages {
-    pub fn new(endpoint: &Shared, request: RequestBuilder) -> Self {
-        let (sender, request) = (endpoint.clone(), request.header(CONTENT_TYPE, "s2s/proto"));
-        Self {
-            endpoint: endpoint.clone(),
-            request: Some(Box::pin(async move { sender.send(request).await })),
-            response: None,
-            decoder: FrameDecoder::new(),
-            received: Bytes::new(),
-        }
-    }
-
-    /// Sends the request, unless that is done, and waits until the server has accepted it. Cancel safe.
-    pub async fn open(&mut self) -> Result<()> {
-        if let Some(request) = &mut self.request {
-            let response = request.await;
-            self.request = None;
-            self.response = Some(response?);
-        }
-        Ok(())
-    }
-
-    /// `None` once the response has ended, which can be early and inside a frame. Cancel safe.
-    pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        self.open().await?;
-        while let Some(response) = &mut self.response {
-            let frame = self.decoder.decode(&mut self.received);
-            match frame.map_err(|error| self.endpoint.invalid(error))? {
-                Some(Frame::Message(message)) => return Ok(Some(message)),
-                Some(Frame::Terminal { status, body }) => {
-                    return Err(Error::refused(self.endpoint.side, status, body));
-                }
-                None => {}
-            }
-            let chunk = self.endpoint.in_time(response.chunk()).await?;
-            match chunk {
-                Some(chunk) => self.received = chunk,
-                None => self.response = None,
-            }
-        }
-        Ok(None)
-    }
-
     /// Waits briefly for the end of a session that is complete. Dropping it earlier resets its HTTP/2 stream, and many
     /// resets close a connection.
     pub async fn close(mut self) {
@@ -88,10 +51,10 @@ impl Messages {
                 "the target ended an append session early".to_owned(),
             ));
         };
-        let ack = AppendAck::decode(message).map_err(|error| self.endpoint.invalid(error))?;
+        let ack = AppendAck::decode(message).map_err(|error| self.transport.invalid(error))?;
         if ack.end.is_none_or(|acknowledged| acknowledged.seq_num != end) {
             return Err(self
-                .endpoint
+                .transport
                 .invalid("an append was acknowledged at another sequence number"));
         }
         Ok(())
@@ -106,10 +69,19 @@ impl StreamApi {
     pub async fn append_session(&self, queued: usize) -> Result<(Frames, Messages)> {
         let (frames, body): (Frames, _) = mpsc::channel(queued);
         let request = self.records_request(Method::POST, "").await?;
-        Ok((
-            frames,
-            Messages::new(&self.endpoint, request.body(Body::wrap_stream(body))),
-        ))
+        Ok((frames, self.session(request.body(Body::wrap_stream(body)))))
+    }
+
+    /// A read session without an end. It starts when its first message is awaited.
+    pub async fn follow(&self, from: SeqNum) -> Result<Messages> {
+        let query = format!("?seq_num={from}");
+        Ok(self.session(self.records_request(Method::GET, &query).await?))
+    }
+
+    fn session(&self, request: Request<'_>) -> Messages {
+        let endpoint = self.endpoint.clone();
+        let request = request.header("content-type", "s2s/proto").builder;
+        Messages::new(endpoint.clone(), async move { endpoint.send(request).await })
     }
 }
 
@@ -168,15 +140,10 @@ impl<'a> Reader<'a> {
     }
 
     async fn session_batch(&mut self) -> Result<Option<Vec<SequencedRecord>>> {
-        let stream = self.stream;
+        let (stream, Range { start, end }) = (self.stream, self.rest.clone());
         let session = match self.session.take() {
             Some(session) => session,
-            None => {
-                let request = stream
-                    .read_request(self.rest.start, self.rest.end - self.rest.start)
-                    .await?;
-                Messages::new(&stream.endpoint, request)
-            }
+            None => stream.session(stream.read_request(start, end - start).await?),
         };
         let session = self.session.insert(session);
         let deadline = Instant::now() + super::TIMEOUT;
@@ -230,13 +197,8 @@ mod tests {
         let (basin, name) = (BasinName::new("basin-one"), StreamName::new("s"));
         let stream = StreamApi::new(&endpoint, &basin.unwrap(), &name.unwrap());
         let mut reader = Reader::new(&stream, 0..1);
-        reader.session = Some(Messages {
-            endpoint,
-            request: None,
-            response: Some(hyper::Response::new(Body::wrap_stream(heartbeats)).into()),
-            decoder: FrameDecoder::new(),
-            received: Bytes::new(),
-        });
+        let response = Response::from(hyper::Response::new(Body::wrap_stream(heartbeats)));
+        reader.session = Some(Messages::new(endpoint, async { Ok(response) }));
         let error = reader.session_batch().await.unwrap_err();
         assert!(matches!(error, Error::Temporary(why) if why.contains("no records")));
     }

@@ -9,11 +9,11 @@ use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::proto::{AppendInput, AppendRecord, ReadBatch, SequencedRecord};
 use prost::Message;
-use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
-use reqwest::{Method, RequestBuilder};
+use reqwest::Method;
+use reqwest::header::HeaderValue;
 use serde::Serialize;
 
-use super::{BASIN_PLACEHOLDER, Shared, escaped, if_found, with_json};
+use super::{BASIN_PLACEHOLDER, Request, Shared, escaped, if_found};
 use crate::error::{Error, Result};
 use crate::records;
 
@@ -53,36 +53,36 @@ impl StreamApi {
     }
 
     /// `suffix` follows the stream's path.
-    pub fn request(&self, method: Method, suffix: &str) -> RequestBuilder {
+    pub fn request(&self, method: Method, suffix: &str) -> Request<'_> {
         let path = format!("streams/{}{suffix}", escaped(&self.name));
         let request = self.endpoint.in_basin(&self.basin, method, &path);
         match self.import {
-            Some(id) => request.header(IMPORT_HEADER, id.to_string()),
+            Some(id) => request.header(IMPORT_HEADER, &id.to_string()),
             None => request,
         }
     }
 
     /// A request in the Durable Streams protocol.
-    pub fn durable_request(&self, method: Method) -> RequestBuilder {
+    pub fn durable_request(&self, method: Method) -> Request<'_> {
         let base = self.endpoint.basin_url.replace(BASIN_PLACEHOLDER, &self.basin);
         let url = format!("{base}/b/{}/v1/stream/{}", self.basin, escaped(&self.name));
-        self.endpoint.client().request(method, url)
+        self.endpoint.request(method, url)
     }
 
     /// A request to the record routes, which can create streams. S2's API has no way to forbid that, so the stream's
     /// existence is checked immediately before.
-    pub async fn records_request(&self, method: Method, suffix: &str) -> Result<RequestBuilder> {
+    pub async fn records_request(&self, method: Method, suffix: &str) -> Result<Request<'_>> {
         if self.is_auto_created {
             self.config().await?;
         }
-        let request = self.request(method, &format!("/records{suffix}"));
-        Ok(match &self.key {
-            Some(key) => request.header("s2-encryption-key", key.clone()),
-            None => request,
-        })
+        let mut request = self.request(method, &format!("/records{suffix}"));
+        if let Some(key) = &self.key {
+            request.builder = request.builder.header("s2-encryption-key", key);
+        }
+        Ok(request)
     }
 
-    pub(super) async fn read_request(&self, from: SeqNum, count: u64) -> Result<RequestBuilder> {
+    pub(super) async fn read_request(&self, from: SeqNum, count: u64) -> Result<Request<'_>> {
         let query = format!("?seq_num={}&count={count}", from.saturating_add(self.offset));
         self.records_request(Method::GET, &query).await
     }
@@ -96,12 +96,12 @@ impl StreamApi {
     }
 
     pub async fn config(&self) -> Result<StreamConfig> {
-        self.endpoint.call(self.request(Method::GET, "")).await
+        self.request(Method::GET, "").call().await
     }
 
     pub async fn tail(&self) -> Result<StreamPosition> {
         let request = self.records_request(Method::GET, "/tail").await?;
-        let TailResponse { tail } = self.endpoint.call(request).await?;
+        let TailResponse { tail } = request.call().await?;
         let seq_num = tail.seq_num.saturating_sub(self.offset);
         Ok(match self.hidden_from().await?.filter(|end| *end < seq_num) {
             None => StreamPosition::new(seq_num, tail.timestamp),
@@ -116,7 +116,7 @@ impl StreamApi {
     /// Fails as for a deleted stream while its creation or fork is unfinished. Asking for `Stream-Seq` takes a flush.
     pub async fn export(&self, with_stream_seq: bool) -> Result<StreamExport> {
         let suffix = format!("/export?stream_seq={with_stream_seq}");
-        self.endpoint.call(self.request(Method::GET, &suffix)).await
+        self.request(Method::GET, &suffix).call().await
     }
 
     /// Ask after the request whose answer it limits, so that a concurrent close is not missed.
@@ -130,8 +130,8 @@ impl StreamApi {
 
     /// One batch of the first records that can be read at or after `from`. Empty if there are none.
     pub async fn read(&self, from: SeqNum, count: u64) -> Result<Vec<SequencedRecord>> {
-        let request = self.read_request(from, count).await?.header(ACCEPT, PROTOBUF);
-        let mut batch = match self.endpoint.fetch(request).await {
+        let request = self.read_request(from, count).await?.header("accept", PROTOBUF);
+        let mut batch = match request.fetch().await {
             Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => return Ok(Vec::new()),
             Ok(message) if message.is_empty() => return self.confirm_empty(from).await.map(|()| Vec::new()),
             message => self.decode_batch(message?)?,
@@ -145,7 +145,7 @@ impl StreamApi {
     /// In protobuf, an empty batch looks like a response that a proxy has cut after its headers. In JSON it does not.
     async fn confirm_empty(&self, from: SeqNum) -> Result<()> {
         let request = self.read_request(from, 1).await?;
-        match self.endpoint.call::<json::ReadBatch>(request).await {
+        match request.call::<json::ReadBatch>().await {
             Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => Ok(()),
             Ok(batch) if !batch.records.is_empty() => Err(Error::Temporary(format!(
                 "a response of the {} ended before its records",
@@ -169,7 +169,7 @@ impl StreamApi {
 
     /// Sends an append with a wrong token and an impossible sequence number, so it is never applied. A JSON stream
     /// checks the body before these conditions.
-    async fn probe(&self, body: &'static str) -> Result<bytes::Bytes> {
+    async fn probe(&self, body: &'static str) -> Result<()> {
         let probe = AppendInput {
             records: vec![AppendRecord {
                 timestamp: Some(0),
@@ -179,9 +179,14 @@ impl StreamApi {
             match_seq_num: Some(u64::MAX),
             fencing_token: Some(PROBE_TOKEN.to_owned()),
         };
+        self.append(&probe).await
+    }
+
+    /// Appends one batch without a session. It is durable on `Ok`.
+    pub async fn append(&self, input: &AppendInput) -> Result<()> {
         let request = self.records_request(Method::POST, "").await?;
-        let request = request.header(CONTENT_TYPE, PROTOBUF).body(probe.encode_to_vec());
-        self.endpoint.fetch(request).await
+        let request = request.header("content-type", PROTOBUF);
+        request.body(input.encode_to_vec()).fetch().await.map(drop)
     }
 
     /// Whether the stream accepts only JSON. Needs no permission but `append`.
@@ -191,7 +196,7 @@ impl StreamApi {
             Err(Error::Refused(refusal)) => Ok(refusal
                 .error
                 .is_some_and(|it| it.message.contains("not one JSON value"))),
-            answer => answer.map(|_| false),
+            answer => answer.map(|()| false),
         }
     }
 
@@ -213,7 +218,7 @@ impl StreamApi {
                 "{error}; reading a fencing token requires the append permission at the {side}"
             ))),
             Err(error) => Err(error),
-            Ok(_) => Err(self
+            Ok(()) => Err(self
                 .endpoint
                 .invalid("an append with impossible conditions succeeded")),
         }
@@ -225,16 +230,16 @@ impl StreamApi {
             config: Some(config),
         };
         let request = self.endpoint.in_basin(&self.basin, Method::POST, "streams");
-        self.endpoint.fetch(with_json(request, &body)).await.map(drop)
+        request.json(&body).fetch().await.map(drop)
     }
 
     pub async fn reconfigure(&self, config: &StreamConfig) -> Result<()> {
-        let request = with_json(self.request(Method::PATCH, ""), config);
-        self.endpoint.fetch(request).await.map(drop)
+        let request = self.request(Method::PATCH, "").json(config);
+        request.fetch().await.map(drop)
     }
 
     pub async fn import_state(&self) -> Result<Option<StreamImport>> {
-        if_found(self.endpoint.call(self.request(Method::GET, "/import")).await)
+        if_found(self.request(Method::GET, "/import").call().await)
     }
 
     /// Sends `body` to the import route with this suffix.
@@ -244,19 +249,15 @@ impl StreamApi {
         suffix: &str,
         body: &impl Serialize,
     ) -> Result<StreamImport> {
-        let request = with_json(self.request(method, &format!("/import{suffix}")), body);
-        self.endpoint.call(request).await
+        let request = self.request(method, &format!("/import{suffix}")).json(body);
+        request.call().await
     }
 
     /// Deletes the stream, provided that this import is still under way.
     pub async fn abandon(&self, id: ImportId) -> Result<()> {
         let mut stream = self.clone();
         stream.import = Some(id);
-        match self
-            .endpoint
-            .fetch(stream.request(Method::DELETE, "/import"))
-            .await
-        {
+        match stream.request(Method::DELETE, "/import").fetch().await {
             Err(error) if error.is_not_found() || error.has_code(ErrorCode::StreamDeletionPending) => Ok(()),
             done => done.map(drop),
         }

@@ -2,19 +2,21 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use millrace_api::json::{self, ReadBatch, StreamConfig, StreamReconfiguration, TailResponse};
 use millrace_api::position::SeqNum;
-use millrace_http_client::{Endpoint, Error, Settings, Shared, Side, StreamApi, with_json};
+use millrace_http_client::{Endpoint, Error, Settings, Shared, Side, StreamApi};
 use millrace_server::shell::quoted;
 use millrace_server_node::config::HTTP_ADDR_DEFAULT;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 
 use super::args::{Position, StreamPath};
-use super::failure::{Exit, Result, at_most_once, patiently};
+use super::failure::{Exit, Result};
+use super::retry::{self, RETRY_FOR, at_most_once};
 
 // No doc comment: it could replace a command's description.
 #[derive(Args, Clone)]
@@ -115,6 +117,7 @@ impl Connection {
             endpoint,
             api,
             path: path.clone(),
+            retry_for: RETRY_FOR,
         })
     }
 }
@@ -123,16 +126,19 @@ pub struct Stream {
     pub endpoint: Shared,
     pub api: StreamApi,
     pub path: StreamPath,
+    /// How long queries and bounded reads are retried.
+    pub retry_for: Duration,
 }
 
 impl Stream {
+    /// Sends an idempotent request, with retries.
+    pub async fn query<T>(&self, request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+        retry::query(self.retry_for, request).await
+    }
+
     /// Returns the new configuration. Never creates the stream.
-    pub async fn reconfigure(
-        &self,
-        change: &StreamReconfiguration,
-    ) -> std::result::Result<StreamConfig, Error> {
-        let request = || with_json(self.api.request(Method::PATCH, ""), change);
-        at_most_once(async || self.endpoint.call(request()).await).await
+    pub async fn reconfigure(&self, change: &StreamReconfiguration) -> Result<StreamConfig, Error> {
+        at_most_once(async || self.api.request(Method::PATCH, "").json(change).call().await).await
     }
 
     /// The sequence number at a position. For a time after the last record, that is the tail.
@@ -150,10 +156,9 @@ impl Stream {
 
     async fn start_of_read(&self, start: &str) -> Result<SeqNum> {
         let query = format!("?{start}&count=1");
-        let read = patiently(async || {
-            self.endpoint
-                .call::<ReadBatch>(self.api.records_request(Method::GET, &query).await?)
-                .await
+        let read = self.query(async || {
+            let request = self.api.records_request(Method::GET, &query).await?;
+            request.call::<ReadBatch>().await
         });
         match read.await {
             Err(Error::Refused(refusal)) if refusal.status == TailResponse::UNREADABLE_STATUS => {

@@ -6,10 +6,9 @@ use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamReconfiguration};
 use millrace_copy::Name;
-use millrace_http_client::{Error, Refusal, with_json};
+use millrace_http_client::{Error, Refusal};
 use millrace_server::times;
 use millrace_server_base::env::Env;
-use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -17,7 +16,8 @@ use super::args::{StreamPath, described};
 use super::config::{ConfigArgs, seconds};
 use super::connection::{Connection, Stream};
 use super::describe::duration;
-use super::failure::{Exit, Failure, Result, at_most_once};
+use super::failure::{Exit, Failure, Result};
+use super::retry::at_most_once;
 use super::{confirm, note};
 
 /// Create a basin or a stream
@@ -108,7 +108,7 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
         Some(_) => endpoint.in_basin(basin, Method::POST, "streams"),
         None => endpoint.account(Method::POST, "basins"),
     };
-    match at_most_once(async || endpoint.fetch(with_json(request(), &body)).await).await {
+    match at_most_once(async || request().json(&body).fetch().await).await {
         Ok(_) => Ok(true),
         Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => Ok(false),
         Err(error) if error.is_held_by_forks() => Err(Exit::Conflict.because(Failure::from(error))),
@@ -178,13 +178,13 @@ async fn put(args: &CreateArgs, stream: &Stream) -> Result<bool> {
         let request = stream
             .api
             .durable_request(Method::PUT)
-            .header(CONTENT_TYPE, &content_type);
+            .header("content-type", &content_type);
         let request = match (args.ttl, args.expires_at) {
-            (Some(secs), _) => request.header("stream-ttl", secs),
-            (_, Some(ms)) => request.header("stream-expires-at", Rfc3339(ms).to_string()),
+            (Some(secs), _) => request.header("stream-ttl", &secs.to_string()),
+            (_, Some(ms)) => request.header("stream-expires-at", &Rfc3339(ms).to_string()),
             (None, None) => request,
         };
-        stream.endpoint.send(request).await
+        request.send().await
     });
     match sent.await {
         Ok(response) => Ok(response.status() == StatusCode::CREATED),

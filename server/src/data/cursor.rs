@@ -1,6 +1,7 @@
 //! Reads a stream in order across lost connections, and never continues in another stream of the same name.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use millrace_api::command::StoredCommand;
 use millrace_api::durable::ContentType;
@@ -8,12 +9,12 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamExport, StreamInfo};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{ReadBatch, SequencedRecord};
-use millrace_http_client::{Error, Messages, Reader, Result};
+use millrace_http_client::{Error, Messages, Reader, Resend, Result};
 use prost::Message;
-use reqwest::Method;
 
 use super::connection::Stream;
-use super::failure::{self, Retry, patiently};
+use super::failure;
+use super::retry::Backoff;
 
 /// The stream that had the name when the command started.
 pub struct Source<'a> {
@@ -28,7 +29,8 @@ pub struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub async fn new(stream: &'a Stream) -> Result<Self> {
-        let (info, export) = patiently(async || tokio::try_join!(info(stream), export(stream))).await?;
+        let both = async || tokio::try_join!(info(stream), export(stream));
+        let (info, export) = stream.query(both).await?;
         Ok(Self {
             stream,
             created_at: info.as_ref().map(|it| it.created_at),
@@ -83,7 +85,7 @@ impl<'a> Source<'a> {
             end,
             range: None,
             live: None,
-            retry: Retry::default(),
+            backoff: Backoff::default(),
         }
     }
 }
@@ -114,7 +116,7 @@ pub struct Cursor<'a> {
     end: Option<SeqNum>,
     range: Option<Reader<'a>>,
     live: Option<Messages>,
-    retry: Retry,
+    backoff: Backoff,
 }
 
 impl Cursor<'_> {
@@ -123,16 +125,14 @@ impl Cursor<'_> {
         let mut attempt = self.attempt().await;
         while let Err(error) = attempt {
             (self.range, self.live) = (None, None);
-            match self.end {
-                Some(_) => self.retry.after(error).await?,
-                None => self.retry.forever_after(error).await?,
-            }
+            let limit = self.end.map_or(Duration::MAX, |_| self.source.stream.retry_for);
+            self.backoff.after(error, Resend::Idempotent, limit).await?;
             attempt = match self.source.check_identity(self.end.unwrap_or(self.next)).await {
                 Ok(()) => self.attempt().await,
                 Err(error) => Err(error),
             };
         }
-        self.retry = Retry::default();
+        self.backoff = Backoff::default();
         let records = attempt?;
         if let Some(last) = records.iter().flatten().next_back() {
             self.next = last.seq_num + 1;
@@ -160,13 +160,7 @@ impl Cursor<'_> {
         let had_session = self.live.is_some();
         let session = match &mut self.live {
             Some(session) => session,
-            None => {
-                let request = stream
-                    .api
-                    .records_request(Method::GET, &format!("?seq_num={}", self.next))
-                    .await?;
-                self.live.insert(Messages::new(&stream.endpoint, request))
-            }
+            None => self.live.insert(stream.api.follow(self.next).await?),
         };
         if let Some(message) = session.next().await? {
             if !had_session {

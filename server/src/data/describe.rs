@@ -22,7 +22,8 @@ use serde_json::json;
 
 use super::args::{StreamPath, basin_and_prefix};
 use super::connection::{Connection, Stream};
-use super::failure::{Exit, Result, patiently};
+use super::failure::{Exit, Result};
+use super::retry::{self, RETRY_FOR};
 use super::{note, print, print_json};
 
 /// List basins, or the streams of a basin
@@ -84,7 +85,7 @@ pub async fn list(args: ListArgs) -> Result<()> {
             }
         }
     } else {
-        let basins = patiently(async || endpoint.basins().await).await?;
+        let basins = retry::query(RETRY_FOR, async || endpoint.basins().await).await?;
         is_empty = basins.is_empty();
         if is_table && !is_empty {
             let rows: Vec<_> = basins
@@ -142,13 +143,14 @@ impl<'a> Pages<'a> {
         let path = format!("streams?{}&start_after={}", self.query, escaped(&after));
         let request = async || {
             self.endpoint
-                .call(self.endpoint.in_basin(self.basin, Method::GET, &path))
+                .in_basin(self.basin, Method::GET, &path)
+                .call()
                 .await
         };
         let ListStreamsResponse {
             mut streams,
             has_more,
-        } = patiently(request).await?;
+        } = retry::query(RETRY_FOR, request).await?;
         self.after = None;
         if has_more {
             let last = streams
@@ -208,8 +210,7 @@ pub async fn show(args: ShowArgs) -> Result<()> {
 }
 
 pub async fn basin_config(endpoint: &Endpoint, basin: &BasinName) -> Result<BasinConfig> {
-    let path = format!("basins/{basin}");
-    Ok(patiently(async || endpoint.call(endpoint.account(Method::GET, &path)).await).await?)
+    Ok(retry::query(RETRY_FOR, async || endpoint.basin_config(basin).await).await?)
 }
 
 /// The stream's entry in its basin's list, with a summary if the server gives one.
@@ -223,7 +224,7 @@ pub async fn listed(stream: &Stream) -> Result<Option<StreamInfo>> {
 async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
     let StreamPath { basin, stream: name } = &stream.path;
     // First, because checking the tail can create a stream.
-    let config = patiently(async || stream.api.config().await).await?;
+    let config = stream.query(async || stream.api.config().await).await?;
     let info = match listed(stream).await {
         Err(failure) if failure.exit == Exit::Denied => None,
         info => info?,
@@ -233,7 +234,7 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
     let durable = info.as_ref().map(|it| it.durable.clone()).unwrap_or_default();
     let tail = match summary {
         Some(summary) => Some(summary.tail),
-        None => match patiently(async || stream.api.tail().await).await {
+        None => match stream.query(async || stream.api.tail().await).await {
             Err(error) if error.has_code(ErrorCode::PermissionDenied) => None,
             tail => Some(tail?),
         },

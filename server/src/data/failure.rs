@@ -1,15 +1,13 @@
-//! Why a data command fails, its exit code, and when a request is sent again.
+//! Why a data command fails, and its exit code.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use millrace_api::durable::Reason;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConditionFailed};
 use millrace_http_client::{Error, Refusal};
-use tokio::time::{Instant, sleep};
 
-pub type Result<T> = std::result::Result<T, Failure>;
+pub type Result<T, E = Failure> = std::result::Result<T, E>;
 
 const TOO_LARGE: u16 = 413;
 
@@ -66,7 +64,7 @@ impl From<Error> for Failure {
             Error::Refused(refusal) => {
                 return Self {
                     exit,
-                    code: code(&refusal),
+                    code: refusal.code(),
                     message: explain(&refusal),
                 };
             }
@@ -98,7 +96,7 @@ fn explain(refusal: &Refusal) -> String {
             Err(_) => format!("the server answered HTTP {}", refusal.status),
         };
     };
-    let remedy = match code(refusal) {
+    let remedy = match refusal.code() {
         Some(ErrorCode::Authn) => "; set a valid token in S2_ACCESS_TOKEN or --token",
         _ if error.message.contains("s2-encryption-key") => "; set the key in S2_ENCRYPTION_KEY",
         _ => "",
@@ -106,123 +104,7 @@ fn explain(refusal: &Refusal) -> String {
     format!("{} ({}){remedy}", error.message, error.code)
 }
 
-fn code(refusal: &Refusal) -> Option<ErrorCode> {
-    let text = &refusal.error.as_ref()?.code;
-    ErrorCode::ALL.iter().copied().find(|code| code.as_str() == text)
-}
-
 /// S2's API has no code for a closed stream, only this message.
 pub fn is_closed(error: &Error) -> bool {
     matches!(error, Error::Refused(Refusal { error: Some(body), .. }) if body.message == Reason::Closed.to_string())
-}
-
-/// Whether the server promises that the request had no effect. A proxy's error page promises nothing, unless it
-/// refuses the body.
-pub fn is_not_applied(error: &Error) -> bool {
-    let Error::Refused(refusal) = error else {
-        return false;
-    };
-    matches!(refusal.status, ConditionFailed::STATUS | TOO_LARGE)
-        || code(refusal).is_some_and(|code| !code.may_have_happened())
-}
-
-tokio::task_local! {
-    static NO_RETRIES: ();
-}
-
-/// Makes [`Retry::after`] return the first error, for a caller that has other work to do before it tries again.
-pub async fn without_retries<T>(work: impl Future<Output = T>) -> T {
-    NO_RETRIES.scope((), work).await
-}
-
-/// The pauses between attempts. Replace it with the default after any progress.
-#[derive(Default)]
-pub struct Retry {
-    failing_since: Option<Instant>,
-    has_warned: bool,
-}
-
-impl Retry {
-    /// Long enough for a failover or a restart.
-    const PATIENCE: Duration = Duration::from_secs(60);
-    const PAUSE_MIN: Duration = Duration::from_millis(50);
-    const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-    /// Waits for the next attempt, or returns the error if it is permanent or has lasted too long.
-    pub async fn after(&mut self, error: Error) -> std::result::Result<(), Error> {
-        if NO_RETRIES.try_with(|()| ()).is_ok()
-            || self
-                .failing_since
-                .is_some_and(|since| since.elapsed() > Self::PATIENCE)
-        {
-            return Err(error);
-        }
-        self.forever_after(error).await
-    }
-
-    pub async fn forever_after(&mut self, error: Error) -> std::result::Result<(), Error> {
-        if !error.is_temporary() {
-            return Err(error);
-        }
-        let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-        if failing_for > Self::PAUSE_MAX && !std::mem::replace(&mut self.has_warned, true) {
-            super::note(&format!("millrace: warning: {error}; retrying"));
-        }
-        sleep(failing_for.clamp(Self::PAUSE_MIN, Self::PAUSE_MAX)).await;
-        Ok(())
-    }
-}
-
-/// Repeats an idempotent request while the server answers with a temporary error. An unreachable server fails at once.
-pub async fn patiently<T>(
-    request: impl AsyncFn() -> std::result::Result<T, Error>,
-) -> std::result::Result<T, Error> {
-    retry_if(|error| error.status().is_some(), request).await
-}
-
-/// Repeats a change only if it was not applied. Even a deletion is not idempotent: the name may have a new stream by then.
-pub async fn at_most_once<T>(
-    request: impl AsyncFn() -> std::result::Result<T, Error>,
-) -> std::result::Result<T, Error> {
-    retry_if(is_not_applied, request).await
-}
-
-async fn retry_if<T>(
-    is_safe: fn(&Error) -> bool,
-    request: impl AsyncFn() -> std::result::Result<T, Error>,
-) -> std::result::Result<T, Error> {
-    let mut retry = Retry::default();
-    loop {
-        match request().await {
-            Err(error) if is_safe(&error) => retry.after(error).await?,
-            done => return done,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use millrace_http_client::Side;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_change_is_repeated_only_after_a_promise_that_it_was_not_applied() {
-        for (status, body, is_repeated) in [
-            (502, r#"{"code":"hot_server","message":""}"#, true),
-            (503, r#"{"code":"unavailable","message":""}"#, false),
-            (503, r#"{"code":"unknown_to_us","message":""}"#, false),
-            (502, "<h1>Bad Gateway</h1>", false),
-        ] {
-            let attempts = Cell::new(0);
-            let request = async || {
-                attempts.update(|count| count + 1);
-                Err::<(), _>(Error::refused(Side::Server, status, body.into()))
-            };
-            at_most_once(request).await.unwrap_err();
-            assert_eq!(attempts.get() > 1, is_repeated, "{body}");
-        }
-    }
 }

@@ -8,15 +8,14 @@ use millrace_copy::Name;
 use millrace_http_client::Error;
 use millrace_server::times;
 use millrace_server_base::env::Env;
-use prost::Message;
 use reqwest::Method;
-use reqwest::header::CONTENT_TYPE;
 use serde_json::json;
 
 use super::args::{Position, StreamPath, described};
 use super::connection::{Connection, Stream};
 use super::describe::Pages;
-use super::failure::{Exit, Failure, Result, at_most_once, is_closed, patiently};
+use super::failure::{Exit, Failure, Result, is_closed};
+use super::retry::at_most_once;
 use super::{confirm, note};
 
 /// Delete the oldest records of a stream
@@ -58,7 +57,7 @@ pub async fn trim(args: TrimArgs) -> Result<()> {
     let stream = existing(&args.connection, &args.stream).await?;
     let before = stream.locate(args.before).await?;
     // The server would delete everything for a mistyped number, or for a timestamp that is taken for one.
-    let tail = match patiently(async || stream.api.tail().await).await {
+    let tail = match stream.query(async || stream.api.tail().await).await {
         Err(error) if error.has_code(ErrorCode::PermissionDenied) => match stream.tail_by_reading().await {
             Err(failure) if failure.exit == Exit::Denied => {
                 note("millrace: warning: this token cannot check that --before is within the stream");
@@ -121,13 +120,13 @@ pub async fn close(args: CloseArgs) -> Result<()> {
 /// Fails for a missing stream, which a command might otherwise create.
 async fn existing(connection: &Connection, path: &StreamPath) -> Result<Stream> {
     let stream = connection.stream(path).await?;
-    match patiently(async || stream.api.config().await).await {
+    match stream.query(async || stream.api.config().await).await {
         Err(error) if !error.has_code(ErrorCode::PermissionDenied) => Err(error.into()),
         _ => Ok(stream),
     }
 }
 
-async fn append_command(stream: &Stream, record: AppendRecord) -> std::result::Result<(), Error> {
+async fn append_command(stream: &Stream, record: AppendRecord) -> Result<(), Error> {
     // Some streams require a timestamp. The server raises this one to that of the last record.
     let records = vec![AppendRecord {
         timestamp: Some(0),
@@ -137,14 +136,7 @@ async fn append_command(stream: &Stream, record: AppendRecord) -> std::result::R
         records,
         ..AppendInput::default()
     };
-    at_most_once(async || {
-        let request = stream.api.records_request(Method::POST, "").await?;
-        let request = request
-            .header(CONTENT_TYPE, "application/protobuf")
-            .body(input.encode_to_vec());
-        stream.endpoint.fetch(request).await.map(drop)
-    })
-    .await
+    at_most_once(async || stream.api.append(&input).await).await
 }
 
 /// Delete a stream with its records, or a basin
@@ -175,13 +167,7 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
             return Err(Exit::Invalid.because("--recursive applies only to a basin"));
         }
         let stream = args.connection.stream(&path).await?;
-        at_most_once(async || {
-            stream
-                .endpoint
-                .fetch(stream.api.request(Method::DELETE, ""))
-                .await
-        })
-        .await?;
+        at_most_once(async || stream.api.request(Method::DELETE, "").fetch().await).await?;
     } else {
         let (endpoint, basin) = (args.connection.endpoint().await?, &args.name.basin);
         let mut pages = Pages::new(&endpoint, basin, "");
@@ -194,12 +180,8 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
                 )));
             }
         }
-        at_most_once(async || {
-            endpoint
-                .fetch(endpoint.account(Method::DELETE, &format!("basins/{basin}")))
-                .await
-        })
-        .await?;
+        let path = format!("basins/{basin}");
+        at_most_once(async || endpoint.account(Method::DELETE, &path).fetch().await).await?;
     }
     confirm(
         args.json,

@@ -14,6 +14,7 @@ mod failure;
 mod json_line;
 mod manage;
 mod read;
+mod retry;
 mod update;
 
 use std::process::ExitCode;

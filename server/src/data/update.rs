@@ -9,7 +9,6 @@ use millrace_api::json::{
 };
 use millrace_api::limits::RETENTION_AGE_DEFAULT_SECS;
 use millrace_copy::Name;
-use millrace_http_client::with_json;
 use millrace_server_base::env::Env;
 use reqwest::Method;
 use serde_json::json;
@@ -18,7 +17,8 @@ use super::args::{StreamPath, described};
 use super::config::ConfigArgs;
 use super::connection::{Connection, Stream};
 use super::describe::{basin_config, duration, listed};
-use super::failure::{Exit, Result, at_most_once, patiently};
+use super::failure::{Exit, Result};
+use super::retry::at_most_once;
 use super::{confirm, note};
 
 /// Change a basin's or stream's configuration
@@ -73,8 +73,8 @@ pub async fn run(args: UpdateArgs) -> Result<()> {
             args.connection.endpoint().await?,
             format!("basins/{}", args.name.basin),
         );
-        let request = || with_json(endpoint.account(Method::PATCH, &path), &change);
-        let config: BasinConfig = at_most_once(async || endpoint.call(request()).await).await?;
+        let request = || endpoint.account(Method::PATCH, &path).json(&change);
+        let config: BasinConfig = at_most_once(async || request().call().await).await?;
         json!(config)
     };
     confirm(args.json, &json!({"updated": true, "config": config}), &text)
@@ -148,7 +148,7 @@ async fn resolve_defaults(stream: &Stream, change: &mut StreamReconfiguration) -
 
 /// `u64::MAX` if it is infinite, or the token may not see it.
 async fn retention_secs(stream: &Stream) -> Result<u64> {
-    let config = match patiently(async || stream.api.config().await).await {
+    let config = match stream.query(async || stream.api.config().await).await {
         Err(error) if error.has_code(ErrorCode::PermissionDenied) => return Ok(u64::MAX),
         config => config?,
     };

@@ -1,13 +1,14 @@
-//! One HTTP/2 connection.
+//! One HTTP/2 connection, opened before the measurement starts. The pool of `millrace_http_client::Endpoint` would
+//! connect during the first request and replace a lost connection unnoticed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use millrace_http_client::CONNECT_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::Url;
@@ -31,8 +32,6 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 const FRAME_BYTES_MAX: u32 = 3 * 1024 * 1024;
 /// Bytes of one session that wait for the endpoint's window: the batch that is being sent and the next one.
 const SEND_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// A connection attempt that takes longer has failed.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Cheap to clone; closed when the last clone and the last session are gone.
 #[derive(Clone)]
@@ -73,18 +72,12 @@ impl Connection {
         request: Request<Body>,
     ) -> impl Future<Output = Result<Response<Incoming>, DriveError>> + Send + 'static {
         let response = self.sender.clone().send_request(request);
-        async move { response.await.map_err(|error| broken(&error)) }
+        async move { response.await.map_err(broken) }
     }
 }
 
-pub(super) fn broken(error: &hyper::Error) -> DriveError {
-    let mut text = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    DriveError::Broken(text)
+pub(super) fn broken(error: hyper::Error) -> DriveError {
+    DriveError::Broken(format!("{:#}", anyhow::Error::new(error)))
 }
 
 #[allow(clippy::disallowed_methods)] // The bench is a client of other systems: its connections are its own affair.

@@ -10,19 +10,19 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::body::Body;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderValue, Method, Request};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Method, Request};
 use hyper::body::Incoming;
 use millrace_api::config::StorageClass;
+use millrace_http_client::{BASIN_PLACEHOLDER, authorization};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use url::Url;
 
 use self::connection::Connection;
-use self::session::{FrameReader, S2sAcks, S2sBatches, S2sInputs};
+use self::session::S2sInputs;
 use super::driver::{Acks, Batches, DriveError, Driver, Endpoint, Inputs, SessionKind, StreamRef};
 
-const S2S: HeaderValue = HeaderValue::from_static("s2s/proto");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// All but the characters that a URL never needs escaped.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
@@ -30,8 +30,6 @@ const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'.')
     .remove(b'~');
-/// Stands for the basin's name in the host of a basin URL.
-const BASIN_PLACEHOLDER: &str = "{basin}";
 /// [`KEY`](crate::driver::KEY) in Base64.
 const KEY_TEXT: HeaderValue = HeaderValue::from_static("AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=");
 /// Longest answer that is kept of a call that is no session.
@@ -49,7 +47,7 @@ pub struct S2sDriver {
     control: Connection,
     writers: Vec<Connection>,
     readers: Vec<Connection>,
-    authorization: Option<HeaderValue>,
+    authorization: HeaderMap,
     stream_base: Url,
 }
 
@@ -61,20 +59,8 @@ impl S2sDriver {
             endpoint: endpoint.url.to_string(),
             reason: what.to_owned(),
         };
-        let authorization = endpoint
-            .token
-            .as_deref()
-            .map(|token| {
-                HeaderValue::from_str(&format!("Bearer {token}"))
-                    .map(|mut value| {
-                        value.set_sensitive(true);
-                        value
-                    })
-                    .map_err(|_| {
-                        invalid("the token contains characters that are not valid in an HTTP header")
-                    })
-            })
-            .transpose()?;
+        let authorization = authorization(endpoint.token.as_deref())
+            .map_err(|_| invalid("the token contains characters that are not valid in an HTTP header"))?;
         let stream_base = match &endpoint.basin_url {
             None => endpoint.url.clone(),
             Some(url) => url
@@ -107,28 +93,23 @@ impl S2sDriver {
         }
     }
 
-    fn request(&self, base: &Url, method: Method, path: &str, body: Body) -> Request<Body> {
+    fn request(&self, base: &Url, method: Method, path: &str) -> Request<Body> {
         let base = base.as_str().trim_end_matches('/').trim_end_matches("/v1");
-        let mut request = Request::new(body);
+        let mut request = Request::new(Body::empty());
         *request.method_mut() = method;
         *request.uri_mut() = format!("{base}/v1{path}")
             .parse()
             .expect("a URL with an escaped path is one");
-        if let Some(authorization) = &self.authorization {
-            request.headers_mut().insert(AUTHORIZATION, authorization.clone());
-        }
+        *request.headers_mut() = self.authorization.clone();
         request
     }
 
-    fn of_account(&self, method: Method, path: &str, body: Option<Value>) -> Request<Body> {
-        with_json(
-            self.request(&self.endpoint.url, method, path, Body::empty()),
-            body,
-        )
+    fn of_account(&self, method: Method, path: &str) -> Request<Body> {
+        self.request(&self.endpoint.url, method, path)
     }
 
-    fn of_stream(&self, stream: &StreamRef, method: Method, path: &str, body: Body) -> Request<Body> {
-        let mut request = self.request(&self.stream_base, method, path, body);
+    fn of_stream(&self, stream: &StreamRef, method: Method, path: &str) -> Request<Body> {
+        let mut request = self.request(&self.stream_base, method, path);
         let in_host = matches!(&self.endpoint.basin_url, Some(url) if url.contains(BASIN_PLACEHOLDER));
         if !in_host {
             let basin = HeaderValue::from_str(&stream.basin).expect("a basin's name is ASCII");
@@ -141,11 +122,9 @@ impl S2sDriver {
     }
 }
 
-fn with_json(mut request: Request<Body>, body: Option<Value>) -> Request<Body> {
-    if let Some(body) = body {
-        request.headers_mut().insert(CONTENT_TYPE, JSON);
-        *request.body_mut() = body.to_string().into();
-    }
+fn with_json(mut request: Request<Body>, body: Value) -> Request<Body> {
+    request.headers_mut().insert(CONTENT_TYPE, JSON);
+    *request.body_mut() = body.to_string().into();
     request
 }
 
@@ -190,7 +169,7 @@ fn refused(status: u16, body: &[u8]) -> DriveError {
 #[async_trait]
 impl Driver for S2sDriver {
     async fn has_basin(&self, basin: &str) -> Result<bool, DriveError> {
-        let request = self.of_account(Method::GET, &basin_path(basin), None);
+        let request = self.of_account(Method::GET, &basin_path(basin));
         match whole(&self.account, request).await {
             Ok(_) => Ok(true),
             Err(error) if error.is_not_found() => Ok(false),
@@ -199,40 +178,30 @@ impl Driver for S2sDriver {
     }
 
     async fn create_basin(&self, basin: &str) -> Result<(), DriveError> {
-        let config = json!({ "stream_cipher": self.endpoint.cipher });
-        let request = self.of_account(
-            Method::POST,
-            "/basins",
-            Some(json!({ "basin": basin, "config": config })),
-        );
+        let body = json!({ "basin": basin, "config": { "stream_cipher": self.endpoint.cipher } });
+        let request = with_json(self.of_account(Method::POST, "/basins"), body);
         whole(&self.account, request).await.map(drop)
     }
 
     async fn delete_basin(&self, basin: &str) -> Result<(), DriveError> {
-        let request = self.of_account(Method::DELETE, &basin_path(basin), None);
+        let request = self.of_account(Method::DELETE, &basin_path(basin));
         whole(&self.account, request).await.map(drop)
     }
 
     async fn create_stream(&self, stream: &StreamRef, class: StorageClass) -> Result<(), DriveError> {
-        let class = match class {
-            StorageClass::Standard => "standard",
-            StorageClass::Express => "express",
-        };
         let body = json!({ "stream": stream.stream, "config": { "storage_class": class } });
-        let request = self.of_stream(stream, Method::POST, "/streams", Body::empty());
-        whole(&self.control, with_json(request, Some(body)))
-            .await
-            .map(drop)
+        let request = self.of_stream(stream, Method::POST, "/streams");
+        whole(&self.control, with_json(request, body)).await.map(drop)
     }
 
     async fn delete_stream(&self, stream: &StreamRef) -> Result<(), DriveError> {
-        let request = self.of_stream(stream, Method::DELETE, &stream_path(stream), Body::empty());
+        let request = self.of_stream(stream, Method::DELETE, &stream_path(stream));
         whole(&self.control, request).await.map(drop)
     }
 
     async fn tail(&self, stream: &StreamRef) -> Result<u64, DriveError> {
         let path = format!("{}/records/tail", stream_path(stream));
-        let request = self.of_stream(stream, Method::GET, &path, Body::empty());
+        let request = self.of_stream(stream, Method::GET, &path);
         let body = whole(&self.control, request).await?;
         let reply: Value = serde_json::from_slice(&body)
             .map_err(|error| DriveError::Protocol(format!("the tail response is not valid JSON: {error}")))?;
@@ -248,10 +217,9 @@ impl Driver for S2sDriver {
     ) -> Result<(Box<dyn Inputs>, Box<dyn Acks>), DriveError> {
         let (inputs, body) = S2sInputs::channel();
         let path = format!("{}/records", stream_path(stream));
-        let mut request = self.of_stream(stream, Method::POST, &path, body);
-        request.headers_mut().insert(CONTENT_TYPE, S2S);
-        let frames = FrameReader::new(self.lane(lane).send(request));
-        Ok((Box::new(inputs), Box::new(S2sAcks::new(frames))))
+        let request = self.of_stream(stream, Method::POST, &path).map(|_| body);
+        let acks = session::open(self.lane(lane), request);
+        Ok((Box::new(inputs), Box::new(acks)))
     }
 
     async fn read_session(
@@ -262,9 +230,7 @@ impl Driver for S2sDriver {
     ) -> Result<Box<dyn Batches>, DriveError> {
         let count = until.map_or_else(String::new, |count| format!("&count={count}"));
         let path = format!("{}/records?seq_num=0{count}", stream_path(stream));
-        let mut request = self.of_stream(stream, Method::GET, &path, Body::empty());
-        request.headers_mut().insert(CONTENT_TYPE, S2S);
-        let frames = FrameReader::new(self.lane(lane).send(request));
-        Ok(Box::new(S2sBatches::new(frames)))
+        let request = self.of_stream(stream, Method::GET, &path);
+        Ok(Box::new(session::open(self.lane(lane), request)))
     }
 }

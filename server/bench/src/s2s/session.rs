@@ -5,17 +5,18 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use axum::body::Body;
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
-use http::Response;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Request};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use millrace_api::proto;
-use millrace_api::s2s::{Frame, FrameDecoder};
+use millrace_api::s2s::FrameError;
+use millrace_http_client::{Messages, Transport};
 use prost::Message;
 use tokio::sync::mpsc;
 
-use super::connection::broken;
+use super::connection::{Connection, broken};
 use super::{read_whole, refused};
 use crate::batch::EncodedBatch;
 use crate::driver::{Ack, Acks, Batches, Delivery, DriveError, Inputs};
@@ -23,77 +24,34 @@ use crate::driver::{Ack, Acks, Batches, Delivery, DriveError, Inputs};
 /// Batches that wait for the connection; more than one, so that it always has something to send.
 const QUEUED_BATCHES_MAX: usize = 2;
 
-/// The messages of one response.
-pub(super) struct FrameReader {
-    response: ResponseState,
-    decoder: FrameDecoder,
-    /// Received and not decoded yet.
-    received: Bytes,
+/// Sends the request at once. A refusal is reported in place of the first message.
+pub(super) fn open(connection: &Connection, mut request: Request<Body>) -> Messages<Connection> {
+    let content_type = HeaderValue::from_static("s2s/proto");
+    request.headers_mut().insert(CONTENT_TYPE, content_type);
+    let response = connection.send(request);
+    Messages::new(connection.clone(), async move {
+        let (head, body) = response.await?.into_parts();
+        match head.status.as_u16() {
+            200 => Ok(body),
+            status => Err(refused(status, &read_whole(body).await?)),
+        }
+    })
 }
 
-enum ResponseState {
-    Waiting(BoxFuture<'static, Result<Response<Incoming>, DriveError>>),
-    Open(Incoming),
-    Ended,
-}
+impl Transport for Connection {
+    type Body = Incoming;
+    type Error = DriveError;
 
-impl FrameReader {
-    pub(super) fn new(
-        response: impl Future<Output = Result<Response<Incoming>, DriveError>> + Send + 'static,
-    ) -> Self {
-        Self {
-            response: ResponseState::Waiting(Box::pin(response)),
-            decoder: FrameDecoder::new(),
-            received: Bytes::new(),
-        }
+    async fn chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, DriveError> {
+        body.into_data_stream().try_next().await.map_err(broken)
     }
 
-    /// `None` after the last. Cancel safe.
-    async fn next(&mut self) -> Result<Option<Bytes>, DriveError> {
-        loop {
-            let frame = self.decoder.decode(&mut self.received);
-            match frame.map_err(|error| DriveError::Protocol(error.to_string()))? {
-                Some(Frame::Message(message)) => return Ok(Some(message)),
-                Some(Frame::Terminal { status, body }) => return Err(refused(status, &body)),
-                None => {}
-            }
-            let Some(received) = self.receive().await? else {
-                let complete = self.decoder.finish();
-                return complete
-                    .map(|()| None)
-                    .map_err(|error| DriveError::Protocol(error.to_string()));
-            };
-            self.received = received;
-        }
+    fn refused(&self, status: u16, body: Bytes) -> DriveError {
+        refused(status, &body)
     }
 
-    async fn receive(&mut self) -> Result<Option<Bytes>, DriveError> {
-        loop {
-            match &mut self.response {
-                ResponseState::Waiting(response) => {
-                    let response = response.await;
-                    // The future is spent, whatever comes of the rest.
-                    self.response = ResponseState::Ended;
-                    let response = response?;
-                    if response.status() != http::StatusCode::OK {
-                        let status = response.status().as_u16();
-                        let body = read_whole(response.into_body()).await?;
-                        return Err(refused(status, &body));
-                    }
-                    self.response = ResponseState::Open(response.into_body());
-                }
-                ResponseState::Open(body) => match body.frame().await {
-                    None => self.response = ResponseState::Ended,
-                    Some(Err(error)) => return Err(broken(&error)),
-                    Some(Ok(frame)) => {
-                        if let Ok(data) = frame.into_data() {
-                            return Ok(Some(data));
-                        }
-                    }
-                },
-                ResponseState::Ended => return Ok(None),
-            }
-        }
+    fn malformed(&self, error: FrameError) -> DriveError {
+        DriveError::Protocol(error.to_string())
     }
 }
 
@@ -117,18 +75,10 @@ impl Inputs for S2sInputs {
     }
 }
 
-pub(super) struct S2sAcks(FrameReader);
-
-impl S2sAcks {
-    pub(super) fn new(frames: FrameReader) -> Self {
-        Self(frames)
-    }
-}
-
 #[async_trait]
-impl Acks for S2sAcks {
+impl Acks for Messages<Connection> {
     async fn next(&mut self) -> Result<Option<Ack>, DriveError> {
-        let Some(message) = self.0.next().await? else {
+        let Some(message) = self.next_strict().await? else {
             return Ok(None);
         };
         let ack =
@@ -145,17 +95,9 @@ impl Acks for S2sAcks {
     }
 }
 
-pub(super) struct S2sBatches(FrameReader);
-
-impl S2sBatches {
-    pub(super) fn new(frames: FrameReader) -> Self {
-        Self(frames)
-    }
-}
-
 #[async_trait]
-impl Batches for S2sBatches {
+impl Batches for Messages<Connection> {
     async fn next(&mut self) -> Result<Option<Delivery>, DriveError> {
-        Ok(self.0.next().await?.map(Delivery::Encoded))
+        Ok(self.next_strict().await?.map(Delivery::Encoded))
     }
 }

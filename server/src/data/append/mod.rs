@@ -22,7 +22,7 @@ use millrace_api::name::FencingToken;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::AppendInput;
 use millrace_api::s2s::put_message;
-use millrace_http_client::Error;
+use millrace_http_client::{Error, Resend};
 use millrace_server::admin::progress::Progress;
 use millrace_server::times;
 use serde_json::json;
@@ -34,7 +34,8 @@ use self::session::{Mode, Session};
 use super::args::StreamPath;
 use super::connection::{Connection, Stream};
 use super::cursor::Source;
-use super::failure::{Exit, Failure, Result, Retry, is_not_applied, patiently};
+use super::failure::{Exit, Failure, Result};
+use super::retry::{Backoff, RETRY_FOR};
 use super::{confirm, count_of_records, note};
 
 /// Append lines, JSON records or a file to a stream
@@ -86,7 +87,7 @@ pub async fn run(args: AppendArgs) -> Result<()> {
     let batches = input.check(Parser::new(format, rules.clone())).map_err(invalid)?;
 
     let stream = args.connection.stream(&args.stream).await?;
-    let (mode, session) = patiently(async || Session::first(&stream).await).await?;
+    let (mode, session) = stream.query(async || Session::first(&stream).await).await?;
     let source = Source::new(&stream).await?;
     if args.format.is_none() && !args.json && source.content_type.as_ref().is_some_and(|it| it.is_text()) {
         note(
@@ -96,7 +97,7 @@ pub async fn run(args: AppendArgs) -> Result<()> {
     // Neither request is needed where the server would refuse the first batch.
     rules.requires_json = match &source.content_type {
         Some(content_type) => content_type.is_json(),
-        None => batches > 1 && patiently(async || stream.api.requires_json().await).await?,
+        None => batches > 1 && stream.query(async || stream.api.requires_json().await).await?,
     };
     rules.requires_timestamps = format == Format::Json && requires_timestamps(&stream).await?;
     if rules.requires_json || rules.requires_timestamps {
@@ -121,7 +122,7 @@ pub async fn run(args: AppendArgs) -> Result<()> {
 
 /// False if the token or a gateway does not allow reading the stream's configuration.
 async fn requires_timestamps(stream: &Stream) -> Result<bool> {
-    match patiently(async || stream.api.config().await).await {
+    match stream.query(async || stream.api.config().await).await {
         Err(error) if error.status().is_some() && !error.is_temporary() => Ok(false),
         config => Ok(config?.timestamping.and_then(|it| it.mode) == Some(TimestampingMode::ClientRequire)),
     }
@@ -143,7 +144,7 @@ struct Appender {
     session: Option<Session>,
     unacknowledged: VecDeque<Unacknowledged>,
     appended: Appended,
-    retry: Retry,
+    backoff: Backoff,
     progress: Progress,
     has_warned_of_seconds: bool,
 }
@@ -239,7 +240,7 @@ impl Appender {
         appended.metered_bytes += batch.metered_bytes;
         appended.last_line = batch.last_line;
         appended.range.get_or_insert(range.clone()).end = range.end;
-        self.retry = Retry::default();
+        self.backoff = Backoff::default();
         if !io::stdin().is_terminal() || !self.unacknowledged.is_empty() {
             self.progress.tick(&format!(
                 "appended {} ({})",
@@ -256,14 +257,14 @@ impl Appender {
             self.session = None;
             return Ok(());
         };
-        if !is_not_applied(&error) {
+        if !error.is_not_applied() {
             return Err(Exit::InDoubt.because(error));
         }
         self.session = None;
         self.progress.clear();
         let first = self.appended.last_line + 1;
-        self.retry
-            .after(error)
+        self.backoff
+            .after(error, Resend::IfNotApplied, RETRY_FOR)
             .await
             .map_err(|error| match Failure::from(error) {
                 failure if first == last => failure.exit.because(format!("line {last}: {failure}")),
@@ -282,7 +283,7 @@ impl Appender {
                 .await
             {
                 Ok(session) => break session,
-                Err(error) => self.retry.after(error).await?,
+                Err(error) => self.backoff.after(error, Resend::Idempotent, RETRY_FOR).await?,
             }
         };
         self.unacknowledged

@@ -18,7 +18,7 @@ use crate::data::args::{Position, StreamPath};
 use crate::data::connection::Stream;
 use crate::data::cursor::Source;
 use crate::data::describe::Pages;
-use crate::data::failure::{Exit, Result, patiently, without_retries};
+use crate::data::failure::{Exit, Result};
 use crate::data::note;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +73,11 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
                     basin: basin.clone(),
                     stream: info.name.clone(),
                 };
-                let stream = args.connection.stream_at(endpoint.clone(), &path)?;
+                let mut stream = args.connection.stream_at(endpoint.clone(), &path)?;
+                if args.follow {
+                    // The next pass retries, so that a failing stream does not delay the others.
+                    stream.retry_for = Duration::ZERO;
+                }
                 refused = refused.or(checkpoint.visit(&stream, &info, &mut printer).await?);
                 if printer.is_done() {
                     break 'passes;
@@ -129,13 +133,7 @@ impl Checkpoint {
             return Ok(self.failed);
         }
         let (path, follows, failed_before) = (&stream.path, printer.args.follow, self.failed.take());
-        let read = self.catch_up(stream, info, printer);
-        let done = if follows {
-            without_retries(read).await
-        } else {
-            read.await
-        };
-        let Err(failure) = done else {
+        let Err(failure) = self.catch_up(stream, info, printer).await else {
             return Ok(None);
         };
         self.failed = Some(failure.exit);
@@ -179,7 +177,7 @@ impl Checkpoint {
         // Before any read, which could create a deleted stream again.
         let source = Source::listed(stream, info.created_at, self.tag).await?;
         if let Some(next) = self.next {
-            patiently(async || source.check_identity(next).await).await?;
+            stream.query(async || source.check_identity(next).await).await?;
         }
         let tail = match &info.summary {
             Some(summary) => summary.tail.seq_num,
