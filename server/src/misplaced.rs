@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 
-use crate::lite::{OWN_DIRECTORY, has_s2_lite_data};
+use crate::lite_layout::{OWN_DIRECTORY, has_s2_lite_data};
 
 /// A node has run in this directory, even one that keeps no metadata there.
 fn was_used(data_dir: &Path) -> bool {

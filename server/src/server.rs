@@ -2,14 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::error::ErrorKind;
-use clap::{Args, CommandFactory};
+use clap::Args;
 use millrace_server::output;
-use millrace_server_node::config::{ConfigError, Settings};
+use millrace_server_node::config::Settings;
 use millrace_server_node::node;
 
+use crate::container;
 use crate::serve::{self, Mode};
-use crate::{Cli, container, exit_with};
 
 pub const AFTER_HELP: &str = "These are the common settings. Run `millrace server --help` for all of them.";
 pub const AFTER_LONG_HELP: &str = "\
@@ -38,16 +37,20 @@ pub struct ServerArgs {
     pub settings: Settings,
 }
 
-/// The settings from flags and variables, over those of the file. A setting that lacks another one is a usage error
-/// and ends the program.
-pub fn with_file(given: &Settings, file: Option<&Path>) -> Result<Settings, ConfigError> {
+/// A setting requires another one. The program reports this as a usage error.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct MissingSetting(String);
+
+/// The settings from flags and variables, over those of the file.
+pub fn with_file(given: &Settings, file: Option<&Path>) -> anyhow::Result<Settings> {
     let all = match file {
         None => given.clone(),
         Some(path) => given.clone().over(Settings::from_file(path)?),
     };
     match given.lack(&all) {
         None => Ok(all),
-        Some(why) => exit_with(&Cli::command().error(ErrorKind::MissingRequiredArgument, why)),
+        Some(why) => Err(MissingSetting(why).into()),
     }
 }
 

@@ -8,8 +8,13 @@ use millrace_metadata::error::StoreError;
 use millrace_metadata::query::View;
 use millrace_metadata::state::kv::Read;
 use millrace_raft::error::MetaError;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::env::Env;
 use millrace_server_base::metrics::Counter;
 use millrace_server_base::traces::{Traced, WORK};
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_stores::cell::Cell;
+use millrace_server_stores::holds::Holds;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +24,7 @@ use super::archive::{Archive, Draft, StoredRows};
 use super::copy::Copier;
 use super::flush::Flush;
 use super::format::{FileKey, Manifest, ObjectRef};
-use super::{BackupError, Phase, Progress, Runner};
+use super::{BackupError, Phase, Progress};
 
 /// Time for a flush beyond `flush-interval`: enough for an election and a takeover.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(120);
@@ -49,7 +54,12 @@ pub struct Created {
 }
 
 pub(super) struct Creation<'a> {
-    pub runner: &'a Runner,
+    pub cell: &'a Cell,
+    pub env: &'a Env,
+    pub clock: &'a CellClock,
+    pub channels: &'a Channels,
+    pub holds: &'a Holds,
+    pub flush_interval: Duration,
     pub archive: &'a Archive,
     pub progress: &'a watch::Sender<Progress>,
     pub copied_bytes: &'a Counter,
@@ -65,9 +75,9 @@ struct Content {
 
 impl Creation<'_> {
     pub async fn run(&self, cancel: &CancellationToken) -> Result<Created, BackupError> {
-        let Runner {
+        let Self {
             cell, clock, holds, ..
-        } = self.runner;
+        } = self;
         let (began, began_ms) = (Instant::now(), clock.records_ms());
         // Before the flush, so that the other nodes have heard of it when the copy starts.
         let _hold = holds.hold(cell.meta.applied_index());
@@ -104,13 +114,12 @@ impl Creation<'_> {
     }
 
     async fn fill(&self, draft: &Draft) -> Result<Content, BackupError> {
-        let runner = self.runner;
         self.enter(Phase::Confirming);
         let flush = Flush {
-            cell: &runner.cell,
-            channels: &runner.channels,
-            blocking: runner.env.blocking,
-            patience: FLUSH_PATIENCE.saturating_add(runner.flush_interval),
+            cell: self.cell,
+            channels: self.channels,
+            blocking: self.env.blocking,
+            patience: FLUSH_PATIENCE.saturating_add(self.flush_interval),
             progress: self.progress,
         };
         flush
@@ -124,10 +133,10 @@ impl Creation<'_> {
             let (rows, mut objects) = stored.traced(info_span!(target: WORK, "metadata")).await?;
             row_bytes_written += rows.written_bytes;
             let copier = Copier {
-                cell: &runner.cell,
+                cell: self.cell,
                 draft,
-                blocking: runner.env.blocking,
-                memory_mib: runner.env.process.buffers.backup_mib,
+                blocking: self.env.blocking,
+                memory_mib: self.env.process.buffers.backup_mib,
                 progress: self.progress,
                 copied_bytes: self.copied_bytes,
                 gone_before: &gone_before,
@@ -155,7 +164,7 @@ impl Creation<'_> {
     /// Stores the rows of this moment, and returns the live objects among them. The moment is released before the copy,
     /// which may take hours.
     async fn store_rows(&self, draft: &Draft) -> Result<(StoredRows, BTreeSet<ObjectRef>), BackupError> {
-        let state = self.runner.cell.meta.state();
+        let state = self.cell.meta.state();
         let moment = state.moment();
         let objects = live_objects(&moment).await?;
         let rows = draft.put_rows(&moment).await?;

@@ -1,7 +1,7 @@
 //! Remembers that the scheduled target has held backups. The mount point of a volume that is not mounted looks like a
 //! new target, also after a reboot.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,7 +9,7 @@ use millrace_raft::store::write_durably;
 use millrace_server_base::env::Env;
 use millrace_server_stores::redacted;
 
-use super::Runner;
+use super::Schedule;
 
 /// In the data directory. Not a valid key, because that may also be the store.
 const FILE: &str = ".backup-target";
@@ -21,13 +21,11 @@ pub struct KnownTarget {
 }
 
 impl KnownTarget {
-    pub fn load(runner: &Runner) -> Self {
-        let url = runner
-            .schedule
-            .as_ref()
+    pub fn load(schedule: Option<&Schedule>, data_dir: Option<&Path>) -> Self {
+        let url = schedule
             .map(|schedule| redacted(&schedule.url))
             .unwrap_or_default();
-        let file = runner.own.data_dir.as_ref().map(|path| path.join(FILE));
+        let file = data_dir.map(|path| path.join(FILE));
         let noted = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
         let had_backups = AtomicBool::new(noted.as_ref() == Some(&url));
         Self {

@@ -67,7 +67,7 @@ impl Runner {
             stop,
         } = orders;
         let mut leadership = self.cell.meta.leadership();
-        let known = KnownTarget::load(&self);
+        let known = KnownTarget::load(self.schedule.as_ref(), self.own.data_dir.as_deref());
         let mut timetable: Option<Timetable> = None;
         loop {
             let leads = leadership.borrow_and_update().leads;
@@ -300,7 +300,12 @@ impl Runner {
         let span = info_span!(target: WORK, parent: None, "backup",
             millrace.backup = Empty, millrace.objects = Empty, millrace.bytes = Empty);
         let creation = Creation {
-            runner: self,
+            cell: &self.cell,
+            env: &self.env,
+            clock: &self.clock,
+            channels: &self.channels,
+            holds: &self.holds,
+            flush_interval: self.flush_interval,
             archive,
             progress,
             copied_bytes: &stats.copied_bytes,

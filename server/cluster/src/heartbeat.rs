@@ -11,7 +11,6 @@ use millrace_raft::group::{Leadership, Meta};
 use millrace_server_base::clock::{CellClock, MedianClock};
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::lifecycle::condition::{Condition, Status};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
 use millrace_server_base::ttl::Ttls;
@@ -26,10 +25,11 @@ use millrace_server_stores::holds::Holds;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use crate::conditions::told;
 use crate::disks;
 use crate::handicaps::{Probes, ReplicaWatch, give_way, votes};
 use crate::leader::{Control, limited};
-use crate::registration::Registration;
+use crate::ownership::Registration;
 
 /// A heartbeat that was not granted is tried again after this part of the interval.
 const RETRIES_PER_BEAT: u32 = 4;
@@ -38,10 +38,6 @@ const CLOCK_RETRY: Duration = Duration::from_millis(100);
 
 /// What was written longer ago counts little in the rate that is told.
 const AVERAGED_OVER: Duration = Duration::from_secs(4);
-
-/// Conditions that a heartbeat tells, the gravest first, and bytes of what it says of each.
-const CONDITIONS_MAX: usize = 16;
-const WHY_BYTES_MAX: usize = 400;
 
 /// One registration of the node.
 pub struct HeartbeatTask {
@@ -311,17 +307,6 @@ impl HeartbeatTask {
             self.registration.assign(assigned.collect());
         }
     }
-}
-
-/// What operators are to hear of that the leader does not see by itself.
-pub fn told(conditions: &[Condition]) -> Vec<pb::Condition> {
-    let told = conditions.iter().filter(|seen| seen.rule.status != Status::Known);
-    let told = told.map(|seen| pb::Condition {
-        name: seen.rule.name.to_owned(),
-        why: seen.why[..seen.why.floor_char_boundary(WHY_BYTES_MAX)].to_owned(),
-        degrades: seen.rule.status == Status::Degraded,
-    });
-    told.take(CONDITIONS_MAX).collect()
 }
 
 /// Bytes a second from counters that only grow. Streams write in bursts, and one more or less must not double the rate.

@@ -1,10 +1,11 @@
-//! Whether other nodes take this one's certificate: found out at its start, and not by silence in the cluster.
+//! Reads this node's TLS identity, and checks at startup that other nodes will accept it.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_raft::grpc::server_name;
+use millrace_raft::grpc::{Tls, server_name};
 use millrace_server_base::config::{ClusterConfig, TlsFiles};
 use millrace_server_base::text_file;
 use rustls::client::WebPkiServerVerifier;
@@ -14,27 +15,24 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError as Bad, Error, RootCertStore};
 
-use super::{ClusterError, read_tls};
+use crate::error::{ClusterError, IdentityError};
 
-/// Why other nodes would turn this one away, with what mends it.
-#[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
-    #[error(
-        "the certificate in {} is not valid for {host}, this node's advertised host: issue a certificate \
-         for that host, or set another host with --cluster-advertise",
-        certificate.display()
-    )]
-    Name { certificate: PathBuf, host: String },
-    #[error(
-        "the certificate in {} was not signed by the certificate authority in {}: other nodes would reject this node",
-        certificate.display(), authority.display()
-    )]
-    Authority {
-        certificate: PathBuf,
-        authority: PathBuf,
-    },
-    #[error("other nodes would reject the certificate in {}: {cause}", certificate.display())]
-    Unusable { certificate: PathBuf, cause: String },
+/// The identity that the files hold.
+pub fn read_tls(files: &TlsFiles) -> Result<Tls, ClusterError> {
+    let read = |read: fn(&Path) -> io::Result<String>, path: &PathBuf| {
+        read(path).map_err(|cause| ClusterError::File {
+            path: path.clone(),
+            cause,
+        })
+    };
+    let authority = read(text_file::read_certificates, &files.authority)?;
+    let certificate = read(text_file::read_certificates, &files.certificate)?;
+    let key = read(text_file::read_key, &files.key)?;
+    Ok(Tls::from_pem(
+        authority.as_bytes(),
+        certificate.as_bytes(),
+        key.as_bytes(),
+    )?)
 }
 
 /// Looks at the certificate as those do that this node calls, and those that call it. Whether it has run out is told in

@@ -6,35 +6,32 @@
 //! channels go to another port, on the threads that serve clients.
 
 pub mod caches;
+pub mod conditions;
 mod disks;
+mod error;
 mod handicaps;
 pub mod heartbeat;
 pub mod identity;
 pub mod leader;
+mod network;
 pub mod ownership;
 pub mod registration;
 #[cfg(test)]
 mod remote_disk_tests;
 pub mod removal;
 
-use std::io;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::Router;
-use futures::stream::{self, Stream};
 use millrace_metadata::id::{ClusterId, DirectoryId};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Blocking, Fresh, GroupRuntime, MemberSlot, Meta, MetaOptions};
-use millrace_raft::grpc::{self, Connect, GrpcTransport, Tls, TlsError};
+use millrace_raft::grpc::{self, GrpcTransport, Tls};
 use millrace_server_base::config::ClusterConfig;
-use millrace_server_base::config::TlsFiles;
-use millrace_server_base::env::{BoxedIo, Env, Listener};
+use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::condition::NO_LEASE;
-use millrace_server_base::text_file;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_server_channel::peer::heartbeats::HeartbeatService;
 use millrace_server_segments::cache::zone::ZonePeers;
@@ -44,25 +41,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use self::caches::Caches;
+pub use self::error::{ClusterError, IdentityError};
+pub use self::identity::read_tls;
+pub use self::network::Connector;
+use self::network::{accepted, listen};
 
-/// Pause after a failed accept, or a registration that the group did not take.
+/// Pause between attempts to reach the metadata group.
 const PAUSE: Duration = Duration::from_millis(200);
-
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
-    #[error("failed to listen on {addr} for cluster traffic: {cause}")]
-    Listen { addr: SocketAddr, cause: io::Error },
-    #[error("failed to read {path}: {cause}")]
-    File { path: PathBuf, cause: io::Error },
-    #[error("invalid cluster TLS identity for this node: {0}")]
-    Tls(#[from] TlsError),
-    #[error(transparent)]
-    Identity(#[from] identity::IdentityError),
-    #[error("metadata: {0}")]
-    Meta(#[from] MetaError),
-    #[error(transparent)]
-    Wal(#[from] millrace_wal::WalError),
-}
 
 /// The way to the other nodes of the cluster.
 pub struct Cluster {
@@ -244,49 +229,4 @@ async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
         tracing::info!(condition = NO_LEASE.name, lasted = ?begun.elapsed(), "quorum restored");
     }
     Ok(())
-}
-
-async fn listen(env: &Env, addr: SocketAddr) -> Result<Box<dyn Listener>, ClusterError> {
-    let listener = env.network.listen(addr).await;
-    listener.map_err(|cause| ClusterError::Listen { addr, cause })
-}
-
-/// The identity that the files hold.
-pub fn read_tls(files: &TlsFiles) -> Result<Tls, ClusterError> {
-    let read = |read: fn(&Path) -> io::Result<String>, path: &PathBuf| {
-        read(path).map_err(|cause| ClusterError::File {
-            path: path.clone(),
-            cause,
-        })
-    };
-    let authority = read(text_file::read_certificates, &files.authority)?;
-    let certificate = read(text_file::read_certificates, &files.certificate)?;
-    let key = read(text_file::read_key, &files.key)?;
-    Ok(Tls::from_pem(
-        authority.as_bytes(),
-        certificate.as_bytes(),
-        key.as_bytes(),
-    )?)
-}
-
-fn accepted(
-    listener: Box<dyn Listener>,
-) -> impl Stream<Item = io::Result<(BoxedIo, SocketAddr)>> + Send + 'static {
-    stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await;
-        if accepted.is_err() {
-            sleep(PAUSE).await;
-        }
-        Some((accepted, listener))
-    })
-}
-
-/// Connections as the environment makes them.
-pub struct Connector(pub Env);
-
-#[async_trait]
-impl Connect for Connector {
-    async fn connect(&self, address: &str) -> io::Result<Box<dyn grpc::Io>> {
-        Ok(Box::new(self.0.network.connect(address).await?))
-    }
 }

@@ -6,12 +6,9 @@
 //!     └───────── the group has ended it, or all of it has stopped ◄─────────┘
 //! ```
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::id::ChannelId;
 use millrace_api::id::Incarnation;
 use millrace_api::id::NodeId;
 use millrace_metadata::command::{RegisterFrontend, RegisterNode, RegisterWorker, SetDuties};
@@ -29,91 +26,19 @@ use millrace_server_base::space::Space;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::lease::Lease;
 use millrace_server_channel::peer::directory::Peers;
-use millrace_server_channel::recovery::Owner;
 use millrace_server_stores::holds::Holds;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::heartbeat::HeartbeatTask;
 use crate::leader::Control;
-use crate::ownership::Ownership;
-use crate::ownership::Parts;
+use crate::ownership::{Ownership, Parts, Registration};
 
 /// How long a node that is to stop tries to tell the leader so, before it gives its channels back all the same.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Before the group is asked again for a registration that it did not take.
 const PAUSE: Duration = Duration::from_millis(200);
-
-/// One registration: what its heartbeat and its ownership of channels tell each other. Clones share it.
-#[derive(Clone)]
-pub struct Registration {
-    pub owner: Owner,
-    shared: Arc<Shared>,
-}
-
-#[derive(Default)]
-struct Shared {
-    assigned: watch::Sender<BTreeSet<ChannelId>>,
-    excluded: Mutex<BTreeSet<ChannelId>>,
-    unwritable: Mutex<BTreeSet<ChannelId>>,
-    departure_known: CancellationToken,
-}
-
-impl Registration {
-    /// Without any channel.
-    pub fn new(node: NodeId, incarnation: Incarnation) -> Self {
-        Self {
-            owner: Owner { node, incarnation },
-            shared: Arc::default(),
-        }
-    }
-
-    /// The channels that the node is to own are these from now on.
-    pub fn assign(&self, channels: BTreeSet<ChannelId>) {
-        let assigned = &self.shared.assigned;
-        assigned.send_if_modified(|now| {
-            *now != channels && {
-                *now = channels;
-                true
-            }
-        });
-    }
-
-    /// The node is to own these channels too.
-    pub fn assign_more(&self, channels: BTreeSet<ChannelId>) {
-        let all = self.shared.assigned.borrow().union(&channels).copied().collect();
-        self.assign(all);
-    }
-
-    pub fn assigned(&self) -> watch::Receiver<BTreeSet<ChannelId>> {
-        self.shared.assigned.subscribe()
-    }
-
-    /// Channels that cannot be written from this node, for the leader to know.
-    pub fn exclude(&self, channels: BTreeSet<ChannelId>) {
-        *self.shared.excluded.lock() = channels;
-    }
-
-    /// The same for as long as their stores refuse this node's writes.
-    pub fn set_unwritable(&self, channels: BTreeSet<ChannelId>) {
-        *self.shared.unwritable.lock() = channels;
-    }
-
-    pub fn excluded(&self) -> BTreeSet<ChannelId> {
-        &*self.shared.excluded.lock() | &*self.shared.unwritable.lock()
-    }
-
-    /// A leader knows that the node is about to stop.
-    pub fn departure_is_known(&self) {
-        self.shared.departure_known.cancel();
-    }
-
-    async fn departure_known(&self) {
-        self.shared.departure_known.cancelled().await;
-    }
-}
 
 /// The incarnation of the node that the group knows.
 pub async fn incarnation_before(meta: &Meta, node: NodeId) -> Result<Incarnation, MetaError> {

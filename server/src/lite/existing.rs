@@ -1,7 +1,6 @@
 //! Finds data of `s2 lite`, which Millrace cannot read. Starting beside it unnoticed would show empty streams and give
 //! out their sequence numbers again.
 
-use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -11,10 +10,7 @@ use millrace_wal::{StoreEnvOptions, open_url};
 
 use super::location::Location;
 use super::{LiteArgs, Variables};
-
-/// SlateDB's directories, and the suffix of the numbered files in each. A separate WAL location has only the second.
-const SIGNS: [(&str, &str); 2] = [("manifest", ".manifest"), ("wal", ".sst")];
-const NUMBER_DIGITS: usize = 20;
+use crate::lite_layout::{SIGNS, in_directory, is_numbered};
 
 /// Fails if a location holds such data, or cannot be read. Waits for a bucket that does not answer. Writes nothing.
 pub async fn refuse(locations: &[Location], args: &LiteArgs, variables: &Variables) -> anyhow::Result<()> {
@@ -33,34 +29,6 @@ pub async fn refuse(locations: &[Location], args: &LiteArgs, variables: &Variabl
         }
     }
     Ok(())
-}
-
-/// Whether such data can be seen in this directory.
-pub fn has_s2_lite_data(root: &Path) -> bool {
-    SIGNS
-        .into_iter()
-        .any(|(directory, suffix)| matches!(in_directory(&root.join(directory), suffix), Ok(true)))
-}
-
-fn is_numbered(name: &str, suffix: &str) -> bool {
-    name.strip_suffix(suffix).is_some_and(|number| {
-        number.len() == NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit())
-    })
-}
-
-fn in_directory(directory: &Path, suffix: &str) -> io::Result<bool> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(false);
-        }
-        entries => entries?,
-    };
-    for entry in entries {
-        if is_numbered(&entry?.file_name().to_string_lossy(), suffix) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 async fn in_bucket(url: &str, variables: &Variables, directory: &str, suffix: &str) -> anyhow::Result<bool> {

@@ -19,8 +19,6 @@ use millrace_server_base::cgroup;
 use millrace_server_node::config::{Cors, MemoryLimit, TlsConfig};
 
 pub use self::args::LiteArgs;
-pub use self::existing::has_s2_lite_data;
-pub use self::translate::OWN_DIRECTORY;
 use crate::serve::{self, Mode};
 use crate::{misplaced, server};
 

@@ -10,9 +10,8 @@ use millrace_server_node::config::{MetadataMode, Settings};
 
 use super::location::Location;
 use super::{LiteArgs, Variables, aws, log};
+use crate::lite_layout::OWN_DIRECTORY;
 
-/// Everything goes below this name, because `s2 lite` and Millrace both have a `wal/`.
-pub const OWN_DIRECTORY: &str = "millrace";
 const FLUSH_INTERVAL: &str = "SL8_FLUSH_INTERVAL";
 const INFLIGHT_DEFAULT: ByteSize = ByteSize::mib(128);
 /// The range of `append-bytes-in-flight`. `s2 lite` takes any size.

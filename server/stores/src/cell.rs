@@ -14,8 +14,6 @@ use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::wals::{NoWal, Wals};
 use millrace_wal::{ChunkId, StoreError, Zone, ZoneStore};
 
-use crate::stores::Stores;
-
 /// Attempts to find a leader.
 const ATTEMPTS: usize = 6;
 
@@ -48,14 +46,6 @@ pub struct ObjectPath {
 }
 
 impl Cell {
-    pub fn new(meta: &Meta, stores: &Stores) -> Self {
-        Self {
-            meta: meta.clone(),
-            segments: stores.segments.store.clone(),
-            wals: stores.wals.clone(),
-        }
-    }
-
     pub fn areas(&self) -> impl Iterator<Item = Area> + use<> {
         let zones: Vec<u32> = self.zones().map(|(zone, _)| zone).collect();
         let zones = zones.into_iter().map(|zone| Area::Wal { zone });

@@ -18,6 +18,7 @@ use millrace_server_channel::wals::{RecordedGens, Wals};
 use millrace_server_segments::SegmentTarget;
 use millrace_wal::{Wal, WalError, WalOptions, Zone};
 
+use super::cell::Cell;
 use super::express::ExpressZones;
 use super::mirror::{self, MirroredStore};
 use super::source::{Disks, Sources};
@@ -96,5 +97,13 @@ impl Stores {
             express,
             mirror,
         })
+    }
+
+    pub fn cell(&self, meta: &Meta) -> Cell {
+        Cell {
+            meta: meta.clone(),
+            segments: self.segments.store.clone(),
+            wals: self.wals.clone(),
+        }
     }
 }

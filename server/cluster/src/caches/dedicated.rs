@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{ClusterError, Connector, accepted, listen};
 use millrace_metadata::id::{ClusterId, DirectoryId};
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot};
 use millrace_raft::grpc::{self, GrpcTransport, Tls};
@@ -26,7 +25,9 @@ use tonic::service::Routes;
 use super::ANNOUNCEMENTS_PER_TTL;
 use super::announcer::Announcer;
 use super::stores::{CacheStores, Layout, Proof};
-use crate::heartbeat::told;
+use crate::conditions::told;
+use crate::error::ClusterError;
+use crate::network::{Connector, accepted, listen};
 
 /// Time between two looks at the markers.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@
 
 mod closing;
 mod giving_up;
+mod registration;
 mod unwritable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +49,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
 
 use self::closing::Closer;
-use crate::registration::Registration;
+pub use self::registration::Registration;
 
 /// Before a take-over that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

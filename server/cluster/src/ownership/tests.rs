@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::ownership::Ownership;
 use crate::ownership::Parts;
-use crate::registration::Registration;
+use crate::ownership::Registration;
 
 const NODE: NodeId = NodeId(1);
 const LIFE: Incarnation = Incarnation(7);

@@ -9,7 +9,7 @@ use millrace_api::id::ChannelId;
 use tokio::time::{Instant, sleep};
 
 use super::{Parts, STUCK_AFTER};
-use crate::registration::Registration;
+use crate::ownership::Registration;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

@@ -9,7 +9,6 @@ use millrace_server_base::patience::retry;
 use millrace_server_channel::claims::{ClaimError, Claims};
 use millrace_server_channel::losses::Survey;
 use millrace_server_maintenance::replace_alone::Replacement;
-use millrace_server_stores::cell::Cell;
 
 use millrace_server_stores::standard::{self, StoreError};
 use millrace_server_stores::stores::Stores;
@@ -105,7 +104,7 @@ impl Components<'_> {
         }
         if let Some(number) = config.express.as_ref().and_then(|express| express.replace) {
             let replacement = Replacement::begin(zones.clone(), number).await?;
-            let cell = Cell::new(&context.meta, stores);
+            let cell = stores.cell(&context.meta);
             tasks.spawn(replacement.tell_of_end(cell, stop.tasks.clone()));
         }
         Ok(())

@@ -218,7 +218,7 @@ impl Components<'_> {
     }
 
     fn cell(&self) -> Cell {
-        Cell::new(&self.context.meta, &self.stores)
+        self.stores.cell(&self.context.meta)
     }
 
     fn chains(&self) -> Chains {
