@@ -417,18 +417,17 @@ pub const fn planted(_bug: Bug) -> bool {
 }
 
 #[cfg(feature = "bugs")]
-pub use self::planting::{plant, planted, times_met};
+pub use self::planting::{plant, planted};
 
 #[cfg(feature = "bugs")]
 mod planting {
-    use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+    use std::sync::atomic::{AtomicU8, Ordering};
 
     use super::Bug;
 
     const NONE: u8 = u8::MAX;
 
     static PLANTED: AtomicU8 = AtomicU8::new(NONE);
-    static MET: AtomicU64 = AtomicU64::new(0);
 
     /// Breaks the rule in this process from now on, instead of any other.
     pub fn plant(bug: Bug) {
@@ -437,16 +436,7 @@ mod planting {
 
     /// Whether the rule is broken in this process.
     pub fn planted(bug: Bug) -> bool {
-        let planted = PLANTED.load(Ordering::Relaxed) == bug as u8;
-        if planted {
-            MET.fetch_add(1, Ordering::Relaxed);
-        }
-        planted
-    }
-
-    /// How often the place was met where the rule is broken.
-    pub fn times_met() -> u64 {
-        MET.load(Ordering::Relaxed)
+        PLANTED.load(Ordering::Relaxed) == bug as u8
     }
 }
 

@@ -16,8 +16,6 @@ pub const CLASS_NAME_CHARS_MAX: usize = 64;
 pub const BATCH_RECORDS_MAX: usize = 1000;
 /// Metered bytes of one append batch, one unary read reply, or one batch of a read session; also of one record.
 pub const BATCH_METERED_BYTES_MAX: usize = 1024 * 1024;
-/// Headers of one record that the format can count.
-pub const RECORD_HEADERS_MAX: usize = 0xFF_FFFF;
 
 /// The last sequence number that a record encrypted with AES-256-GCM may have.
 pub const AES_GCM_SEQ_NUM_MAX: u64 = u32::MAX as u64;

@@ -5,7 +5,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::ErrorCode;
 use crate::json::{self, Format};
 use crate::position::{SeqNum, StreamPosition, Timestamp};
 use crate::scan::ScanError;
@@ -30,12 +29,6 @@ pub struct LastEventId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("Last-Event-ID must be `seq_num,count,bytes`")]
 pub struct InvalidEventId;
-
-impl InvalidEventId {
-    pub fn code(&self) -> ErrorCode {
-        ErrorCode::BadHeader
-    }
-}
 
 impl fmt::Display for LastEventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -17,8 +17,8 @@
 //! - [`recovery`]: [`recover`] replays a channel from its checkpoint and ends the epochs before the current one. A slot
 //!   at which `Z - quorum + 1` of `Z` zones have a seal can never become durable: that is what ends an epoch.
 //! - [`segment`]: the objects that records move to from chunks, in runs of one stream each.
-//! - [`marker`], [`claim`]: whose store it is, and which data directory used it last. [`fault`]: a store that fails on
-//!   demand.
+//! - [`marker`], [`claim`]: whose store it is, and which data directory used it last. `fault`: a store that fails on
+//!   demand, for tests.
 //!
 //! Left out: who owns a channel, what frames mean, and when an outcome may be shown. Time is tokio's clock, and
 //! randomness comes from the seed in [`WalOptions`].
@@ -26,6 +26,7 @@
 pub mod claim;
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
+#[cfg(any(test, feature = "testing"))]
 pub mod fault;
 pub mod format;
 mod joined;
@@ -44,7 +45,7 @@ pub use joined::joined;
 pub use marker::{Marker, create_marker, read_marker};
 pub use quorum::{
     AckPrefix, EpochGens, EpochProgress, EpochWriter, FencedBy, LatencySnapshot, Put, PutWatch, ReadError,
-    Repaired, SealOutcome, Unlisted, Wal, WalError, WalMetrics, WalOptions, WriteEvent, Zone, ZoneMetrics,
+    Repaired, Unlisted, Wal, WalError, WalMetrics, WalOptions, WriteEvent, Zone, ZoneMetrics,
 };
 pub use recovery::{
     ChannelHistory, Judge, JudgeError, Recovered, RecoveryError, SealedEpoch, UnsealedEpoch, recover,

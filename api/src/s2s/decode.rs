@@ -4,7 +4,7 @@ use std::io::Read;
 
 use bytes::{Buf, Bytes};
 
-use super::{COMPRESSION, Compression, FLAGS_LEN, LENGTH_LEN, RECONNECT, TERMINAL};
+use super::{COMPRESSION, Compression, FLAGS_LEN, LENGTH_LEN, TERMINAL};
 use crate::assembler::Assembler;
 use crate::error::ErrorCode;
 use crate::limits::{S2S_BODY_DECOMPRESSED_MAX, S2S_FRAME_LEN_MAX};
@@ -53,7 +53,6 @@ impl FrameError {
 #[derive(Debug)]
 pub struct FrameDecoder {
     pub(super) partial: Assembler,
-    reconnect_advised: bool,
     failed: Option<FrameError>,
 }
 
@@ -61,7 +60,6 @@ impl Default for FrameDecoder {
     fn default() -> Self {
         Self {
             partial: Assembler::new(PARTIAL_RESERVE),
-            reconnect_advised: false,
             failed: None,
         }
     }
@@ -97,23 +95,17 @@ impl FrameDecoder {
         }
     }
 
-    /// Whether any frame so far carried the advice to open another connection.
-    pub fn reconnect_advised(&self) -> bool {
-        self.reconnect_advised
-    }
-
     fn next(&mut self, input: &mut Bytes) -> Result<Option<Frame>, FrameError> {
         let Some(mut frame) = self.partial.take(input, frame_len)? else {
             return Ok(None);
         };
         frame.advance(LENGTH_LEN);
-        self.read_frame(frame).map(Some)
+        Self::read_frame(frame).map(Some)
     }
 
-    fn read_frame(&mut self, mut frame: Bytes) -> Result<Frame, FrameError> {
+    fn read_frame(mut frame: Bytes) -> Result<Frame, FrameError> {
         let flags = frame.split_to(FLAGS_LEN)[0];
         let compression = Compression::from_bits(flags).ok_or(FrameError::UnknownCompression(flags))?;
-        self.reconnect_advised |= flags & RECONNECT != 0;
         if flags & TERMINAL == 0 {
             return decompress(compression, frame).map(Frame::Message);
         }

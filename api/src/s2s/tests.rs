@@ -59,14 +59,13 @@ fn largest_frame_is_accepted() {
 }
 
 #[test]
-fn reserved_bits_are_ignored_and_the_advice_is_remembered() {
+fn reserved_bits_and_the_advice_to_reconnect_are_ignored() {
     let mut decoder = FrameDecoder::new();
     let mut input = frame(0x0f, b"a");
     assert_eq!(
         decoder.decode(&mut input),
         Ok(Some(Frame::Message(Bytes::from_static(b"a"))))
     );
-    assert!(!decoder.reconnect_advised());
     let advised = encode_message(&[Bytes::from_static(b"b")], Compression::Zstd, Reconnect::Advised).unwrap();
     let mut input = advised.concat().into();
     assert_eq!(input, frame(0x10, b"b"));
@@ -74,7 +73,6 @@ fn reserved_bits_are_ignored_and_the_advice_is_remembered() {
         decoder.decode(&mut input),
         Ok(Some(Frame::Message(Bytes::from_static(b"b"))))
     );
-    assert!(decoder.reconnect_advised());
 }
 
 #[test]

@@ -255,10 +255,6 @@ impl<'a> FrameWriter<'a> {
         self.buffer
     }
 
-    pub fn body_len(&self) -> usize {
-        self.buffer.len() - FRAME_HEADER_LEN
-    }
-
     /// Completes the frame. `body_len` and `body_crc` of `header` are filled in here, whatever they were.
     ///
     /// # Panics

@@ -34,7 +34,6 @@ fn frame(seed: u64, body: &[u8]) -> Frame {
     let mut buffer = BytesMut::new();
     let mut writer = FrameWriter::begin(&mut buffer, body.len());
     writer.body().put_slice(body);
-    assert_eq!(writer.body_len(), body.len());
     writer.finish(header(seed))
 }
 

@@ -39,7 +39,7 @@ pub use read::ReadError;
 pub(crate) use read::{Depth, FoundChunk, SlotContent};
 pub use repair::{Repaired, Unlisted};
 pub(crate) use seal::{EpochZones, SlotSeal};
-pub use seal::{SealError, SealOutcome, TooFewZones};
+pub use seal::{SealError, TooFewZones};
 pub use writer::{EpochProgress, EpochWriter, FencedBy, Put, PutWatch, WriteEvent};
 
 use crate::zone::ZoneStore;

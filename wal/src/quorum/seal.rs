@@ -13,15 +13,6 @@ use super::{Wal, WalInner, ZoneState};
 use crate::format::{Chunk, ChunkId, ChunkKind, ChunkMeta, FormatError};
 use crate::zone::{CreateOutcome, StoreError};
 
-/// What is at a slot after an attempt to seal it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SealOutcome {
-    /// `Z - q + 1` zones of the epoch have seals: no chunk can become durable at this slot any more.
-    Sealed,
-    /// A zone has a chunk there.
-    Chunk,
-}
-
 /// The zones that count for one epoch: those that still have the generation that it was written under.
 pub(crate) struct EpochZones<'a> {
     pub(crate) inner: &'a WalInner,
@@ -42,27 +33,13 @@ pub struct TooFewZones {
 
 /// What came of sealing one slot.
 pub(crate) enum SlotSeal {
+    /// `Z - q + 1` zones of the epoch have seals: no chunk can become durable at this slot any more.
     Sealed,
+    /// A zone has a chunk there.
     Chunk { found: FoundChunk, copies: usize },
 }
 
 impl Wal {
-    /// Seals a slot of an epoch that ends there, with as many tries as it takes. `gens` are the generations of zones
-    /// that the epoch is written under. Cancel safe: seals that were placed remain.
-    pub async fn seal(
-        &self,
-        id: ChunkId,
-        by: Epoch,
-        nonce: Nonce,
-        gens: &[ZoneGen],
-    ) -> Result<SealOutcome, SealError> {
-        let zones = self.epoch_zones(id, gens)?;
-        Ok(match zones.seal(id, by, nonce).await? {
-            SlotSeal::Sealed => SealOutcome::Sealed,
-            SlotSeal::Chunk { .. } => SealOutcome::Chunk,
-        })
-    }
-
     pub(crate) fn epoch_zones(&self, id: ChunkId, gens: &[ZoneGen]) -> Result<EpochZones<'_>, TooFewZones> {
         let inner = &*self.inner;
         let zones: Vec<_> = inner

@@ -25,23 +25,6 @@ pub enum FencedBy {
     Unreadable(String),
 }
 
-impl FencedBy {
-    /// The epoch that sealed this one, if a seal was found.
-    pub fn sealed_by(&self) -> Option<Epoch> {
-        match self {
-            Self::Object(ChunkHeader {
-                meta:
-                    ChunkMeta {
-                        kind: ChunkKind::Seal { by },
-                        ..
-                    },
-                ..
-            }) => Some(*by),
-            _ => None,
-        }
-    }
-}
-
 /// What became of a submitted chunk. Events come in the order in which they happen, and not in slot order: pass
 /// `Durable` to [`AckPrefix`](super::AckPrefix) before acknowledging anything.
 #[derive(Debug, Clone, PartialEq, Eq)]

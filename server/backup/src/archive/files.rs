@@ -11,8 +11,7 @@ use tokio::task::coop::consume_budget;
 
 use super::{Archive, ArchiveError, REQUESTS};
 use crate::format::{
-    Content, FileKey, Manifest, Name, OBJECTS_PREFIX, OBJECTS_SECTION, ObjectRef, PARTS_PREFIX, Part,
-    PartHash,
+    Content, FileKey, Name, OBJECTS_PREFIX, OBJECTS_SECTION, ObjectRef, PARTS_PREFIX, Part, PartHash,
 };
 
 /// The files of a target, as listed once. Keys that this release does not write are left out.
@@ -153,15 +152,6 @@ impl Archive {
             }
         }
         Ok(())
-    }
-
-    /// The files of a backup that the target lacks. Reads no object.
-    pub async fn missing(&self, manifest: &Manifest) -> Result<Vec<Name>, ArchiveError> {
-        let files = Files::list(self).await?;
-        let objects = files.listed(manifest.object_parts.clone()).await?;
-        let parts = manifest.row_parts.iter().copied().map(Name::Part);
-        let names = parts.chain(objects.into_iter().map(Name::Object));
-        Ok(names.filter(|name| files.copies(*name).is_empty()).collect())
     }
 
     /// Why these are not the bytes of the object.

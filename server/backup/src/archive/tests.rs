@@ -13,8 +13,9 @@ use millrace_wal::fault::{Fault, FaultStore, Faults, Gate, Op, Rule};
 use millrace_wal::{CreateOutcome, MemoryStore, SegmentObjectBuilder};
 use tokio::task::JoinHandle;
 
+use super::files::Files;
 use super::*;
-use crate::format::ObjectRef;
+use crate::format::{Name, ObjectRef};
 use crate::prune::{PruneOptions, Pruned, prune, release_unfinished};
 
 const CELL: u128 = 7;
@@ -98,12 +99,12 @@ impl Target {
     async fn whole(&self) -> Vec<u64> {
         let backups = self.archive.list().await.unwrap().backups;
         for backup in &backups {
-            assert_eq!(
-                self.archive.missing(backup).await.unwrap(),
-                Vec::new(),
-                "{}",
-                backup.id
-            );
+            let files = Files::list(&self.archive).await.unwrap();
+            let objects = files.listed(backup.object_parts.clone()).await.unwrap();
+            let parts = backup.row_parts.iter().copied().map(Name::Part);
+            for name in parts.chain(objects.into_iter().map(Name::Object)) {
+                assert!(!files.copies(name).is_empty(), "{} lacks {name:?}", backup.id);
+            }
         }
         backups.iter().map(|backup| backup.began_ms).collect()
     }

@@ -170,10 +170,6 @@ impl ChannelState {
         self.streams.get(&stream).map(|streamlet| &**streamlet)
     }
 
-    pub fn stream_count(&self) -> usize {
-        self.streams.len()
-    }
-
     /// Adds a streamlet that the metadata placed here. Does nothing if it is open already.
     pub fn open(&mut self, stream: StreamId, start: StreamletStart, writers: Writers, now: Instant) {
         self.streams

@@ -28,7 +28,7 @@ fn batch(stream: StreamId, first_seq: SeqNum, body_len: usize) -> Frame {
     let word = (stream.0 as u64) << 32 | first_seq;
     let words = word.to_le_bytes().repeat(body_len / 8);
     writer.body().extend_from_slice(&words);
-    let rest = body_len - writer.body_len();
+    let rest = body_len - words.len();
     writer.body().put_bytes(0, rest);
     writer.finish(FrameHeader {
         kind: FrameKind::Records,

@@ -179,11 +179,6 @@ impl Frontend {
         &self.lifecycle
     }
 
-    /// Whether the node can serve.
-    pub fn ready(&self) -> bool {
-        self.lifecycle.is_ready()
-    }
-
     /// Whether a graceful stop has begun: new requests are refused with `server_draining`.
     pub fn draining(&self) -> bool {
         self.lifecycle.is_draining()

@@ -146,7 +146,7 @@ async fn deleting_one_of_two_streams_that_share_objects_lets_appends_resume() {
     }
     let taken = fill(&node, &volume, &names).await;
     eventually("the condition", async || is_refusing(&node)).await;
-    assert!(node.frontend.ready(), "deletions have to reach it");
+    assert!(node.frontend.lifecycle().is_ready(), "deletions have to reach it");
     node.stop().await;
 
     let node = volume.start(Duration::from_millis(100)).await;

@@ -343,8 +343,6 @@ async fn anything_else_in_the_slot_fences_the_writer() {
         assert!(events.try_recv().is_err(), "nothing follows");
         assert_eq!(cell.holds(id(2)).await, 0);
     }
-    assert_eq!(FencedBy::Object(seal.header).sealed_by(), Some(Epoch(4)));
-    assert_eq!(FencedBy::Object(foreign.header).sealed_by(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -504,37 +502,27 @@ async fn a_slot_is_sealed_at_a_seal_quorum_or_holds_a_chunk() {
     let cell = Cell::new(3, 2);
     let gens = cell.wal.gens();
     cell.faults[0].cut(Cut::Silent);
-    assert_eq!(
-        cell.wal.seal(id(0), Epoch(4), Nonce(5), &gens).await,
-        Ok(SealOutcome::Sealed)
-    );
-    assert_eq!(
-        cell.wal.seal(id(0), Epoch(5), Nonce(6), &gens).await,
-        Ok(SealOutcome::Sealed)
-    );
+    let zones = cell.wal.epoch_zones(id(0), &gens).unwrap();
+    let outcome = zones.seal(id(0), Epoch(4), Nonce(5)).await;
+    assert!(matches!(outcome, Ok(SlotSeal::Sealed)));
+    let outcome = zones.seal(id(0), Epoch(5), Nonce(6)).await;
+    assert!(matches!(outcome, Ok(SlotSeal::Sealed)));
     cell.faults[0].heal();
     let (mut writer, mut events) = writer(&cell);
     writer.submit(batch(0));
-    assert_eq!(fenced(&mut events).await.1.sealed_by(), Some(Epoch(4)));
+    let (_, found) = fenced(&mut events).await;
+    let first_seal = ChunkKind::Seal { by: Epoch(4) };
+    assert!(matches!(found, FencedBy::Object(header) if header.meta.kind == first_seal));
 
     let cell = Cell::new(3, 2);
     let (mut writer, mut events) = cell.wal.writer(CHANNEL, EPOCH, NONCE, ChunkSeq(0));
     writer.submit(batch(0));
     durable(&mut events, 1).await;
-    assert_eq!(
-        cell.wal.seal(id(0), Epoch(4), Nonce(5), &gens).await,
-        Ok(SealOutcome::Chunk)
-    );
-    let few = cell
-        .wal
-        .seal(
-            id(9),
-            Epoch(4),
-            Nonce(5),
-            &[ZoneGen(100), ZoneGen(998), ZoneGen(999)],
-        )
-        .await;
-    assert!(matches!(few, Err(SealError::TooFewZones(_))));
+    let zones = cell.wal.epoch_zones(id(0), &gens).unwrap();
+    let outcome = zones.seal(id(0), Epoch(4), Nonce(5)).await;
+    assert!(matches!(outcome, Ok(SlotSeal::Chunk { .. })));
+    let replaced = [ZoneGen(100), ZoneGen(998), ZoneGen(999)];
+    assert!(cell.wal.epoch_zones(id(9), &replaced).is_err());
 }
 
 #[test]
@@ -611,10 +599,9 @@ async fn reads_and_seals_can_run_in_tasks_of_their_own() {
     assert_eq!(send(cell.wal.footer(id(0))).await, Ok(None));
     assert!(matches!(send(cell.wal.chunk(id(0))).await, Ok(None)));
     assert_eq!(send(cell.wal.frames(id(0), &[])).await, Ok(Vec::new()));
-    assert_eq!(
-        send(cell.wal.seal(id(0), Epoch(4), Nonce(5), &gens)).await,
-        Ok(SealOutcome::Sealed)
-    );
+    let zones = cell.wal.epoch_zones(id(0), &gens).unwrap();
+    let outcome = send(zones.seal(id(0), Epoch(4), Nonce(5))).await;
+    assert!(matches!(outcome, Ok(SlotSeal::Sealed)));
     assert_eq!(send(cell.wal.delete(&[id(0), id(1)])).await, Ok(()));
     assert_eq!(cell.holds(id(0)).await, 0);
     send(crate::preflight(
