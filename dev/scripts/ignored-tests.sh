@@ -14,9 +14,7 @@ has_libfaketime() {
 }
 
 # A directory that was named but has no archives makes the test fail.
-has_kept_nodes() {
-  [ -n "${MILLRACE_KEPT_NODES:-}" ] || [ -n "$(find -L ../shared/compat -name '*.xz' -print -quit)" ]
-}
+has_kept_nodes() { [ -n "${MILLRACE_KEPT_NODES:-}" ]; }
 
 # Whether reading an uncached temporary file counts as disk I/O.
 has_tmp_on_disk() {
@@ -41,7 +39,7 @@ PREREQUISITES='true needs a store in MILLRACE_TEST_STORE_URL or MILLRACE_TEST_S3
 has_only_loopback needs a network with only loopback
 can_mount_tmpfs needs permission to mount a tmpfs
 has_tmp_on_disk needs a temporary directory on a disk
-has_kept_nodes needs archives of nodes
+has_kept_nodes needs archives of nodes in MILLRACE_KEPT_NODES
 has_libfaketime needs libfaketime'
 
 # Prints the reasons whose prerequisites this machine has. The caller starts the S3 server.

@@ -266,9 +266,8 @@ fn archives_below(dir: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs archives of nodes in MILLRACE_KEPT_NODES"]
 async fn larger_nodes_of_earlier_releases_open_whole() {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/compat");
-    let told = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
-    let dir = told.unwrap_or(beside);
+    let dir = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
+    let dir = dir.expect("set MILLRACE_KEPT_NODES to the absolute path of a directory with archives");
     let archives = archives_below(&dir);
     assert!(
         !archives.is_empty(),
