@@ -203,3 +203,10 @@ async fn the_signature_of_a_read_link_is_in_no_log_or_trace() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_flag_that_requires_a_missing_setting_is_a_usage_error() {
+    let ran = run(&mut millrace(&["server", "--check", "--node-id", "1"])).await;
+    let refused = ran.assert_fails("error: --node-id requires --cluster-addr");
+    assert_eq!(refused.code, Some(2));
+}
