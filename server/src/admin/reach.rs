@@ -174,7 +174,9 @@ impl ReachArgs {
             let listed = peers.iter().find(|peer| Some(peer.node.0) == settings.node_id);
             nodes.extend(listed.map(|peer| peer.address.clone()));
             let bound = listen.as_deref().and_then(|addr| parse_addr(addr).ok());
-            let bound = bound.filter(|addr| !addr.ip().is_unspecified());
+            let bound = bound
+                .or(settings.cluster_addr)
+                .filter(|addr| !addr.ip().is_unspecified());
             nodes.extend(bound.map(|addr| addr.to_string()));
             if let Some(own) = nodes.first() {
                 return Ok(vec![own.clone()]);
