@@ -47,6 +47,17 @@ const MOVED_MODULES: [(&str, &str); 7] = [
     ("millrace_server_service::frontend", "millrace_server_service"),
 ];
 
+/// Modules of earlier releases that are now in other crates. A filter for their former crate still includes them.
+const SPLIT_MODULES: [(&str, &str); 4] = [
+    ("millrace_server_cluster::backup", "millrace_server_backup"),
+    (
+        "millrace_server_cluster::recover",
+        "millrace_server_backup::recover",
+    ),
+    ("millrace_server_cluster::tasks", "millrace_server_maintenance"),
+    ("millrace_server_cluster::zones", "millrace_server_stores"),
+];
+
 /// Reads the filter. A word that is no level would be the name of a source to `tracing`, and would silence all others.
 ///
 /// # Errors
@@ -85,7 +96,20 @@ fn with_current_path(directive: &str) -> String {
         let whole_name = rest.is_empty() || rest.starts_with([':', '=', '[']);
         whole_name.then(|| format!("{current}{rest}"))
     });
-    moved.unwrap_or_else(|| directive.to_owned())
+    let directive = moved.as_deref().unwrap_or(directive);
+    let mut directives = directive.to_owned();
+    let (target, rest) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
+    if rest.contains('[') != rest.contains(']') {
+        return directives;
+    }
+    for (earlier, current) in SPLIT_MODULES {
+        if let Some(module) = target.trim().strip_prefix(earlier) {
+            directives += &format!(",{current}{module}{rest}");
+        } else if earlier.split("::").next() == Some(target.trim()) {
+            directives += &format!(",{current}{rest}");
+        }
+    }
+    directives
 }
 
 /// What has more than a word is judged by its own syntax.
@@ -137,6 +161,31 @@ mod tests {
             enabled("info,millrace_server::frontend::http=debug"),
             [false, false]
         );
+    }
+
+    #[test]
+    fn filters_for_a_crate_that_was_split_apply_to_its_former_modules() {
+        use tracing_subscriber::layer::SubscriberExt;
+
+        for (filter, expected) in [
+            ("millrace_server_cluster=debug", true),
+            ("millrace_server_cluster::tasks::sweeps=debug", true),
+            ("millrace_server::tasks=debug", true),
+            ("millrace_server_cluster::zones=debug", false),
+            (
+                "millrace_server_cluster=debug,millrace_server_cluster::tasks=info",
+                false,
+            ),
+        ] {
+            let subscriber = tracing_subscriber::registry().with(log_filter(filter).unwrap());
+            let enabled =
+                || tracing::enabled!(target: "millrace_server_maintenance::sweeps", tracing::Level::DEBUG);
+            assert_eq!(
+                tracing::subscriber::with_default(subscriber, enabled),
+                expected,
+                "{filter}"
+            );
+        }
     }
 
     #[test]
