@@ -337,6 +337,14 @@ groups:
           description: Its work piles up. Read its name in /readyz of the leader, and add it to the tasks setting of a node.
           runbook: docs/operate/scaling.md#background-tasks
 
+      - alert: MillraceTaskFailing
+        expr: millrace_condition{job=~".*millrace.*",name="task_failing"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A background task keeps failing on {{ $labels.instance }}
+          description: Data may not be deleted, compacted or repaired. Read the task's name and error in /readyz.
+          runbook: docs/operate/scaling.md#background-tasks
+
       - alert: MillraceCacheUnused
         expr: millrace_condition{job=~".*millrace.*",name="cache_unused"} > 0
         labels: {severity: warning}

@@ -244,7 +244,7 @@ async fn uploads_may_be_repeated(store: &dyn ZoneStore) {
         store.create("upload/a", &payload("other")).await,
         Ok(CreateOutcome::Exists)
     );
-    assert_eq!(store.delete("upload/a").await, Ok(()));
+    assert_eq!(store.delete(&crate::unproven("upload/a")).await, Ok(()));
     assert_eq!(full(store, "upload/a").await, None);
     assert_eq!(store.upload("upload/a", &body).await, Ok(()));
     assert_eq!(full(store, "upload/a").await.as_deref(), Some(&b"uploaded"[..]));
@@ -276,10 +276,10 @@ async fn large_uploads_read_back(store: &dyn ZoneStore) {
 }
 
 async fn deletes_are_idempotent(store: &dyn ZoneStore) {
-    assert_eq!(store.delete("gone/a").await, Ok(()));
+    assert_eq!(store.delete(&crate::unproven("gone/a")).await, Ok(()));
     create(store, "gone/a", "x").await;
-    assert_eq!(store.delete("gone/a").await, Ok(()));
-    assert_eq!(store.delete("gone/a").await, Ok(()));
+    assert_eq!(store.delete(&crate::unproven("gone/a")).await, Ok(()));
+    assert_eq!(store.delete(&crate::unproven("gone/a")).await, Ok(()));
     assert_eq!(full(store, "gone/a").await, None);
     assert_eq!(store.list("gone/", None, 10).await, Ok(Vec::new()));
     // The WAL never does this, the preflight's probe key does.
@@ -320,6 +320,9 @@ async fn odd_keys_work_and_bad_keys_do_not(store: &dyn ZoneStore) {
             invalid(store.get(key, ReadRange::Full).await.map(drop)),
             "get {key:?}"
         );
-        assert!(invalid(store.delete(key).await), "delete {key:?}");
+        assert!(
+            invalid(store.delete(&crate::unproven(key)).await),
+            "delete {key:?}"
+        );
     }
 }

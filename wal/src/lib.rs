@@ -17,6 +17,7 @@
 //! - [`recovery`]: [`recover`] replays a channel from its checkpoint and ends the epochs before the current one. A slot
 //!   at which `Z - quorum + 1` of `Z` zones have a seal can never become durable: that is what ends an epoch.
 //! - [`segment`]: the objects that records move to from chunks, in runs of one stream each.
+//! - [`probe`]: whether a copy is intact, and its repair. [`deletion`]: the proof that a deletion needs.
 //! - [`marker`], [`claim`]: whose store it is, and which data directory used it last. `fault`: a store that fails on
 //!   demand, for tests.
 //!
@@ -26,17 +27,22 @@
 pub mod claim;
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
+pub mod deletion;
 #[cfg(any(test, feature = "testing"))]
 pub mod fault;
 pub mod format;
 mod joined;
 pub mod marker;
+pub mod probe;
 pub mod quorum;
 pub mod recovery;
 pub mod segment;
 pub mod zone;
 
 pub use claim::Claim;
+#[cfg(any(test, feature = "testing"))]
+pub use deletion::unproven;
+pub use deletion::{Claimed, DeadKey, Proof};
 pub use format::{
     Chunk, ChunkBuilder, ChunkHeader, ChunkId, ChunkKind, ChunkMeta, DecodedChunk, FRAME_HEADER_LEN, Footer,
     FooterEntry, FormatError, Frame, FrameFlags, FrameHeader, FrameKind, FrameWriter,

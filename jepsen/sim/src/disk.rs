@@ -256,7 +256,7 @@ mod tests {
             for key in ["a", "b", "c"] {
                 store.create(key, &payload).await.unwrap();
             }
-            store.delete("a").await.unwrap();
+            store.delete(&millrace_wal::unproven("a")).await.unwrap();
             without_store(disk.path(), || drop(store)).unwrap();
             lose_power(disk.path(), &mut SmallRng::seed_from_u64(seed)).unwrap();
             let store = open();

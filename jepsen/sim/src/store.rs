@@ -17,7 +17,7 @@ use bytes::Bytes;
 use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_server_base::env::Stores;
 use millrace_wal::zone::{UploadChecksum, is_not_found_from_store};
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -649,9 +649,9 @@ impl ZoneStore for StoreOf {
         Ok(listed)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.note(Asked::Delete, key);
-        let name = key.to_owned();
+        let name = key.to_string();
         let journal = self.store.lock().journal.clone();
         let delete = move |objects: &mut Objects| {
             if objects.remove(&name).is_some() {

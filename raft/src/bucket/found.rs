@@ -5,7 +5,7 @@ use std::sync::Arc;
 use millrace_metadata::record::{Applied, LogPosition};
 use millrace_metadata::state::table::{AppliedTable, ReadTable, VersionTable};
 use millrace_metadata::state::txn::Txn;
-use millrace_wal::ZoneStore;
+use millrace_wal::{Proof, ZoneStore};
 
 use super::format::{self, Manifest};
 use super::objects::{Holder, Objects};
@@ -24,7 +24,7 @@ pub async fn found(store: Arc<dyn ZoneStore>, state: &StateDb, writer: u128) -> 
     }
     // Parts of an interrupted attempt have the same keys.
     for (_, key) in objects.list(format::PARTS, None).await? {
-        objects.delete(key).await?;
+        objects.delete(key, Proof::Unfinished).await?;
     }
     let version = state.version()?.max(format::SINCE);
     let applied = Applied {

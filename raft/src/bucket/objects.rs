@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
 use millrace_metadata::error::StoreError;
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError as RequestError, StoreHandle, ZoneStore};
+use millrace_wal::{
+    CreateOutcome, Payload, Proof, ReadRange, StoreError as RequestError, StoreHandle, ZoneStore,
+};
 
 use super::format;
 use crate::error::MetaError;
@@ -59,8 +61,8 @@ impl Objects {
         self.handle().upload(&key, &payload).await.map_err(failed(&key))
     }
 
-    pub async fn delete(&self, key: String) -> Result<(), MetaError> {
-        self.handle().delete(&key).await.map_err(failed(&key))
+    pub async fn delete(&self, key: String, proof: Proof) -> Result<(), MetaError> {
+        self.handle().delete(&key, proof).await.map_err(failed(&key))
     }
 
     /// Creates a log object, with the same bytes until it is known who holds the slot.

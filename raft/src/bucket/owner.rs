@@ -12,7 +12,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_metadata::command::Command;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::table::ReadTable;
-use millrace_wal::{ReadRange, StoreError as RequestError};
+use millrace_wal::{DeadKey, Proof, ReadRange, StoreError as RequestError};
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -241,7 +241,9 @@ impl Owner {
     async fn pause_if_asked(&self) -> Result<(), RequestError> {
         let store = self.objects.store();
         if store.get(format::WAITING, ReadRange::Full).await?.is_some() {
-            store.delete(format::WAITING).await?;
+            store
+                .delete(&DeadKey::new(format::WAITING, Proof::Temporary)?)
+                .await?;
             tracing::info!(pause = ?PAUSE, "another process is starting on this store; pausing metadata writes for it");
             *self.paused_until.lock() = Some(Instant::now() + PAUSE);
         }

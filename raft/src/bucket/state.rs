@@ -10,6 +10,7 @@ use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::{Family, key_after};
 use millrace_metadata::state::kv::Read;
 use millrace_metadata::state::table::ReadTable;
+use millrace_wal::Proof;
 
 use super::format::{self, Manifest, Section};
 use super::owner::Owner;
@@ -114,7 +115,7 @@ impl Owner {
     async fn delete_before(&self, end: u64, mut listed: Vec<(u64, String)>) -> Result<(), MetaError> {
         listed.retain(|(slot, _)| *slot < end);
         let mut deletes = stream::iter(listed)
-            .map(|(_, key)| self.objects.delete(key))
+            .map(|(_, key)| self.objects.delete(key, Proof::Superseded))
             .buffer_unordered(DELETES_AT_ONCE);
         while deletes.try_next().await?.is_some() {}
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
-use millrace_wal::Payload;
+use millrace_wal::{Payload, Proof};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::load::{Local, Replica, unless_outdated};
@@ -80,7 +80,11 @@ async fn attempt(
     }
     if *has_asked {
         // If the request stays, it costs this process one pause.
-        let _ = timeout(LEASE, objects.store().delete(format::WAITING)).await;
+        let _ = timeout(
+            LEASE,
+            objects.store().once().delete(format::WAITING, Proof::Temporary),
+        )
+        .await;
     }
     if must_wait {
         tracing::info!(lease = ?LEASE, "the previous process did not stop cleanly; waiting for its lease to expire");

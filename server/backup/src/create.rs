@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_metadata::error::StoreError;
-use millrace_metadata::query::View;
+use millrace_metadata::query::{LiveObjects, View};
 use millrace_metadata::state::kv::Read;
 use millrace_raft::error::MetaError;
 use millrace_server_base::clock::CellClock;
@@ -178,24 +178,16 @@ impl Creation<'_> {
 
 /// The objects that have rows and are not dead, chain indexes included.
 pub(super) async fn live_objects(state: &(dyn Read + Sync)) -> Result<BTreeSet<ObjectRef>, StoreError> {
-    let (mut objects, mut after) = (BTreeSet::new(), None);
-    loop {
-        let page = View::new(state).segment_objects(None, after, PAGE)?;
-        let Some(last) = page.last() else {
-            return Ok(objects);
-        };
-        after = Some(last.object);
-        for record in page {
-            if record.dead_at_ms.is_none() {
-                objects.insert(ObjectRef {
-                    id: record.object,
-                    len: record.len,
-                    committed_at_ms: record.committed_at_ms,
-                });
-            }
-        }
+    let (mut objects, mut live) = (BTreeSet::new(), LiveObjects::new(PAGE));
+    while let Some(page) = { live.next_page(View::new(state))? } {
+        objects.extend(page.iter().map(|record| ObjectRef {
+            id: record.object,
+            len: record.len,
+            committed_at_ms: record.committed_at_ms,
+        }));
         tokio::task::yield_now().await;
     }
+    Ok(objects)
 }
 
 pub(super) async fn unless_canceled<T, E: Into<BackupError>>(

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::bug::{Bug, planted};
+use millrace_wal::Proof;
 use tokio::task::coop::consume_budget;
 
 use super::archive::files::Files;
@@ -126,13 +127,13 @@ async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) ->
     let mut is_partial = false;
     if !options.dry_run {
         if planted(Bug::PruneFilesFirst) && pruned.waits_for.is_none() {
-            run.delete(keys(&garbage)).await?;
+            run.delete(keys(&garbage), Proof::Pruned).await?;
         }
         let manifests = removed
             .iter()
             .map(|backup| Control::Manifest(backup.id).to_string());
         let manifests: Vec<String> = manifests.collect();
-        run.delete(manifests).await?;
+        run.delete(manifests, Proof::Pruned).await?;
     }
     pruned.removed.extend(removed);
     if !options.dry_run && pruned.waits_for.is_none() {
@@ -156,7 +157,7 @@ async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) ->
                         .unneeded(&Files::list(archive).await?, garbage, &backups)
                         .await?;
                 }
-                run.delete(keys(&garbage)).await?;
+                run.delete(keys(&garbage), Proof::Pruned).await?;
                 for file in &garbage {
                     files.keys.remove(file);
                 }
@@ -164,7 +165,7 @@ async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) ->
                 lists.extend(others.iter().map(|(prune, _)| Control::Prune(*prune).to_string()));
             }
         }
-        run.delete(lists).await?;
+        run.delete(lists, Proof::Temporary).await?;
     }
     if pruned.waits_for.is_none() {
         pruned.files += garbage.len() as u64;
@@ -240,7 +241,7 @@ impl Run<'_> {
         if !garbage.is_empty() {
             // Without the permission to delete, each prune would leave a list.
             let probe = format!("probe/{:016x}", self.archive.random());
-            self.archive.delete(probe).await?;
+            self.archive.delete(probe, Proof::Temporary).await?;
         }
         for files in garbage.chunks(CONDEMNED_MAX) {
             let key = Control::Prune(self.archive.random()).to_string();
@@ -249,7 +250,7 @@ impl Run<'_> {
                 .create(&key, Content::Condemned(files.to_vec()))
                 .await
             {
-                self.delete(lists).await?;
+                self.delete(lists, Proof::Temporary).await?;
                 return Err(error.into());
             }
             lists.push(key);
@@ -281,7 +282,11 @@ impl Run<'_> {
             }
             match outcome {
                 Outcome::Complete(backup) => completed.push(*backup),
-                Outcome::Abandoned => archive.delete(Control::Started(id).to_string()).await?,
+                Outcome::Abandoned => {
+                    archive
+                        .delete(Control::Started(id).to_string(), Proof::Temporary)
+                        .await?;
+                }
                 Outcome::Absent => {}
             }
         }
@@ -297,8 +302,8 @@ impl Run<'_> {
         Ok(Settled::Completed(completed))
     }
 
-    async fn delete(&self, keys: Vec<String>) -> Result<(), ArchiveError> {
-        let deletes = stream::iter(keys).map(|key| self.archive.delete(key));
+    async fn delete(&self, keys: Vec<String>, proof: Proof) -> Result<(), ArchiveError> {
+        let deletes = stream::iter(keys).map(|key| self.archive.delete(key, proof));
         Ok(deletes.buffer_unordered(REQUESTS).try_collect::<()>().await?)
     }
 }

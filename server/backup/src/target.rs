@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use millrace_server_base::env::Env;
 use millrace_server_stores::redacted;
-use millrace_wal::{ReadRange, StoreError};
+use millrace_wal::{Proof, ReadRange, StoreError};
 use url::Url;
 
 use super::BackupError;
@@ -45,6 +45,8 @@ impl OwnPlaces {
         let stores = self.stores.iter().filter_map(|url| directory(url));
         stores
             .chain(self.data_dir.clone())
+            // Other paths are not opened, because their mounts may hang.
+            .filter(|path| path.is_relative() || path.starts_with("/tmp") || path.starts_with("/var/tmp"))
             .filter(|path| Temporary::of_directory(path) == Some(Temporary::PrivateTmp))
             .map(|path| {
                 format!(
@@ -88,7 +90,7 @@ impl OwnPlaces {
                 }
             };
             let found = archive.store.retrying().get(&target_key, ReadRange::Full).await;
-            if let Err(error) = own.retrying().delete(&own_key).await {
+            if let Err(error) = own.retrying().delete(&own_key, Proof::Temporary).await {
                 tracing::warn!(store = name, key = own_key, %error, "failed to delete a probe");
             }
             if found.map_err(ArchiveError::Store)?.is_some() {

@@ -15,7 +15,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Blocking;
 use millrace_raft::offline::Draft as Rows;
 use millrace_server_maintenance::verify::{VerifyError, verify_segments};
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, ReadRange, StoreError, ZoneStore};
 use tokio::sync::mpsc;
 
 use super::archive::files::Files;
@@ -178,7 +178,7 @@ impl ZoneStore for Objects {
         Err(only_reads())
     }
 
-    async fn delete(&self, _: &str) -> Result<(), StoreError> {
+    async fn delete(&self, _: &DeadKey) -> Result<(), StoreError> {
         Err(only_reads())
     }
 }

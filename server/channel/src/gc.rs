@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use millrace_api::id::ChannelId;
 use millrace_server_base::deadline::sleep_until;
-use millrace_wal::{ChunkId, StoreError, Wal};
+use millrace_wal::{ChunkId, Proof, StoreError, Wal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::claims::Claims;
 use crate::wals::Wals;
@@ -53,12 +52,22 @@ impl What {
     }
 }
 
+/// A failed attempt to delete an item.
+#[derive(Clone)]
+pub struct Failure {
+    pub error: String,
+    pub in_replica_stores: bool,
+}
+
 /// Deletes what its [`Garbage`] was told, in order.
 pub struct GarbageCollector {
     wals: Wals,
     claims: Claims,
     grace: Duration,
     told: mpsc::UnboundedReceiver<Due>,
+    waiting: VecDeque<Due>,
+    /// The last failure of each item in `waiting` that has had one, in the same order.
+    failures: VecDeque<Failure>,
 }
 
 impl Garbage {
@@ -72,6 +81,8 @@ impl Garbage {
                 claims,
                 grace,
                 told,
+                waiting: VecDeque::new(),
+                failures: VecDeque::new(),
             },
         )
     }
@@ -100,31 +111,29 @@ impl Garbage {
 }
 
 impl GarbageCollector {
-    pub async fn run(mut self, stop: CancellationToken) {
-        let mut waiting: VecDeque<Due> = VecDeque::new();
-        loop {
-            let due = waiting.front().map(|due| due.at + self.grace);
-            tokio::select! {
-                () = stop.cancelled() => return,
-                told = self.told.recv() => match told {
-                    Some(due) => waiting.push_back(due),
-                    None => return,
-                },
-                () = sleep_until(due), if due.is_some() => {
-                    if let Some(due) = waiting.pop_front() {
-                        tokio::select! {
-                            () = stop.cancelled() => return,
-                            left = self.collect(due) => waiting.extend(left),
-                        }
-                    }
-                }
-            }
+    /// Waits until an item's grace has passed. Cancel safe.
+    pub async fn until_due(&mut self) {
+        if self.waiting.is_empty() {
+            self.waiting.extend(self.told.recv().await);
         }
+        sleep_until(self.waiting.front().map(|due| due.at + self.grace)).await;
     }
 
-    /// Deletes one item. Returns it if it has to be tried again, behind everything else: a replica store that does not
-    /// answer is no reason to leave other chunks in those that do.
-    async fn collect(&self, due: Due) -> Option<Due> {
+    /// The items that wait for another attempt.
+    pub fn failures(&self) -> &VecDeque<Failure> {
+        &self.failures
+    }
+
+    /// Deletes the oldest item, if its grace has passed. If that fails, it is queued behind everything else: a replica
+    /// store that does not answer is no reason to leave other chunks in those that do.
+    pub async fn collect_next(&mut self) -> Option<Failure> {
+        while let Ok(due) = self.told.try_recv() {
+            self.waiting.push_back(due);
+        }
+        let due = self.waiting.pop_front_if(|due| due.at.elapsed() >= self.grace)?;
+        if due.attempts > 0 {
+            self.failures.pop_front();
+        }
         let channel = due.what.channel()?;
         let (zones, error) = match self.wals.of_channel(channel) {
             Ok(wal) => match self.delete_from(&wal, &due).await {
@@ -133,44 +142,50 @@ impl GarbageCollector {
             },
             Err(error) => (0, error.to_string()),
         };
+        let failure = Failure {
+            error: error.clone(),
+            in_replica_stores: zones > 1,
+        };
         let attempts = due.attempts + 1;
         if zones > 1 && attempts == ATTEMPTS_AT_SEVERAL {
             tracing::info!(%channel, error, "failed to delete flushed chunks in a zone; leaving them to the orphan sweep");
-            return None;
+            return Some(failure);
         }
         tracing::info!(%channel, error, "failed to delete flushed chunks; will retry");
         if zones <= 1 {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         let at = Instant::now();
-        Some(Due { at, attempts, ..due })
+        self.waiting.push_back(Due { at, attempts, ..due });
+        self.failures.push_back(failure.clone());
+        Some(failure)
     }
 
     async fn delete_from(&self, wal: &Wal, due: &Due) -> Result<(), StoreError> {
         // Metadata from before the flush need what is deleted here.
-        let claimed = self.claims.renew(due.at.elapsed()).await;
-        claimed.map_err(|error| StoreError::Retry(error.to_string()))?;
+        let claimed = self.claims.before_deleting(due.at.elapsed()).await;
+        let proof = Proof::Flushed(claimed.map_err(|error| StoreError::Retry(error.to_string()))?);
         match &due.what {
             What::Chunks(chunks) => {
                 let mut deleted = Ok(());
                 // A replica store that does not answer is no reason to leave the rest in the others.
                 for step in chunks.chunks(STEP) {
-                    deleted = deleted.and(wal.delete(step).await);
+                    deleted = deleted.and(wal.delete(step, proof).await);
                 }
                 deleted
             }
-            What::Before(checkpoint) => self.delete_before(wal, *checkpoint).await,
+            What::Before(checkpoint) => self.delete_before(wal, *checkpoint, proof).await,
         }
     }
 
     /// Every slot below the checkpoint has a chunk: a seal of the epoch can only be behind it.
-    async fn delete_before(&self, wal: &Wal, checkpoint: ChunkId) -> Result<(), StoreError> {
+    async fn delete_before(&self, wal: &Wal, checkpoint: ChunkId, proof: Proof) -> Result<(), StoreError> {
         loop {
             let left = wal.objects_before(checkpoint, STEP).await?;
             if left.is_empty() {
                 return Ok(());
             }
-            wal.delete(&left).await?;
+            wal.delete(&left, proof).await?;
         }
     }
 }
@@ -184,6 +199,13 @@ mod tests {
     use millrace_wal::{MemoryStore, Payload, WalOptions, Zone, ZoneStore};
 
     use super::*;
+
+    async fn run(mut collector: GarbageCollector) {
+        loop {
+            collector.until_due().await;
+            collector.collect_next().await;
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_zone_keeps_no_chunks_in_the_others() {
@@ -206,13 +228,10 @@ mod tests {
             garbage.release(vec![chunk]);
         }
         zones[1].1.cut(Cut::Silent);
-        let stop = CancellationToken::new();
-        let running = tokio::spawn(collector.run(stop.clone()));
+        tokio::spawn(run(collector));
         let counts = || zones.each_ref().map(|(memory, _)| memory.object_count());
         tokio::time::sleep(2 * GRACE + WalOptions::default().create_timeout).await;
         assert_eq!(counts(), [0, 100, 0], "while the zone is silent");
-        stop.cancel();
-        running.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -235,7 +254,7 @@ mod tests {
         let (garbage, collector) = Garbage::new(Wals::only(wal), claims, Duration::ZERO);
         garbage.release_before(chunks[5]);
         garbage.release(chunks[6..].to_vec());
-        tokio::spawn(collector.run(CancellationToken::new()));
+        tokio::spawn(run(collector));
         tokio::time::sleep(10 * RETRY_PAUSE).await;
         assert_eq!(memory.list("", None, 20).await.unwrap(), [chunks[5].key()]);
     }

@@ -15,11 +15,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use millrace_api::config::StorageClass;
-use millrace_api::id::{ChunkSeq, Epoch};
+use millrace_api::id::ChunkSeq;
 use millrace_metadata::query::{ChannelRecord, ChannelStreamlet};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_wal::format::decode_chunk;
+use millrace_wal::probe::{self, CopyState, Damage, check_chunk};
 use millrace_wal::zone::PreflightError;
 use millrace_wal::{ChunkId, DecodedChunk, ReadRange, StoreError, ZoneStore};
 
@@ -54,23 +54,16 @@ pub struct Slot {
     pub proven: bool,
 }
 
-/// What a store has at a slot.
-pub enum Content {
-    Chunk(DecodedChunk),
-    Seal,
-    Missing,
-    Damaged(String),
-}
+/// The content of a slot. `Intact(None)` is a seal.
+pub type Content = CopyState<Option<DecodedChunk>>;
 
-impl Content {
-    /// Why there is no chunk, to follow the chunk's name.
-    pub fn fault(&self) -> Option<String> {
-        match self {
-            Self::Chunk(_) => None,
-            Self::Seal => Some("is missing, and a seal is in its place".into()),
-            Self::Missing => Some("is missing".into()),
-            Self::Damaged(why) => Some(format!("is damaged ({why})")),
-        }
+/// Why there is no chunk, to follow the chunk's name.
+pub fn fault(content: &Content) -> Option<String> {
+    match content {
+        Content::Intact(Some(_)) => None,
+        Content::Intact(None) => Some("is missing, and a seal is in its place".into()),
+        Content::Absent => Some("is missing".into()),
+        Content::Damaged(why) => Some(format!("is damaged ({why})")),
     }
 }
 
@@ -96,10 +89,10 @@ impl Survey<'_> {
                     .buffered(READS);
                 while let Some((slot, content)) = contents.next().await {
                     let content = content?;
-                    if matches!(content, Content::Seal) && !slot.proven {
+                    if matches!(content, Content::Intact(None)) && !slot.proven {
                         break;
                     }
-                    if let Some(why) = content.fault() {
+                    if let Some(why) = fault(&content) {
                         let (store, chunk) = (self.name.to_owned(), slot.id);
                         return Err(LossError::Lost { store, chunk, why });
                     }
@@ -133,11 +126,10 @@ impl Survey<'_> {
         let mut epochs = Vec::new();
         // The log index at which the epoch before was sealed. The id of a streamlet is the index of its opening.
         let mut begun_after = 0;
-        for (epoch, state) in &channel.epochs {
-            let id = |slot| ChunkId::new(channel.channel, *epoch, ChunkSeq(slot));
-            let start = first_slot(channel, *epoch);
+        for (epoch, state, expected) in channel.expected_chunks() {
+            let id = |slot| ChunkId::new(channel.channel, epoch, ChunkSeq(slot));
+            let (start, mut proven) = (expected.start, expected.end);
             let is_open = state.activated && state.seal.is_none();
-            let mut proven = state.seal.map_or(state.adopted, |seal| seal.end.0);
             if is_open && open.iter().any(|open| open.streamlet.0 > begun_after) {
                 proven += 1;
             }
@@ -154,7 +146,7 @@ impl Survey<'_> {
                 // Seals of recoveries that were interrupted lie behind all chunks.
                 for slot in listed.range(end..).rev() {
                     let content = self.read(id(*slot)).await?;
-                    if matches!(content, Content::Chunk(_)) {
+                    if matches!(content, Content::Intact(Some(_))) {
                         proven = proven.max((slot + 1).saturating_sub(self.window));
                         end = slot + 1;
                         break;
@@ -185,24 +177,16 @@ impl Survey<'_> {
     }
 
     pub async fn read(&self, id: ChunkId) -> Result<Content, LossError> {
-        let bytes = match self.bytes(id).await {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return Ok(Content::Missing),
-            Err(PreflightError::Store(StoreError::Corrupt(why))) => return Ok(Content::Damaged(why)),
-            Err(cause) => return Err(self.failed(cause)),
-        };
-        Ok(match decode_chunk(bytes) {
-            Ok(chunk) if chunk.meta().id != id => {
-                Content::Damaged(format!("it contains chunk {}", chunk.meta().id.key()))
-            }
-            Ok(chunk) if chunk.meta().kind.is_seal() => Content::Seal,
-            Ok(chunk) => Content::Chunk(chunk),
-            Err(error) if error.is_from_later_release() => {
+        let copy = probe::read(self.store.at_startup(self.name), &id.key()).await;
+        let copy = copy.map_err(|cause| self.failed(cause.into()))?;
+        let unless_seal = |chunk: DecodedChunk| (!chunk.meta().kind.is_seal()).then_some(chunk);
+        match copy.check(|bytes| check_chunk(id, bytes).map(unless_seal)) {
+            Content::Damaged(Damage::Format(error)) if error.is_from_later_release() => {
                 let why = format!("{} was written by a newer release: {error}", id.key());
-                return Err(self.failed(StoreError::Invalid(why).into()));
+                Err(self.failed(StoreError::Invalid(why).into()))
             }
-            Err(error) => Content::Damaged(error.to_string()),
-        })
+            content => Ok(content),
+        }
     }
 
     pub async fn bytes(&self, id: ChunkId) -> Result<Option<Bytes>, PreflightError> {
@@ -217,14 +201,6 @@ impl Survey<'_> {
     fn failed(&self, cause: PreflightError) -> LossError {
         let store = self.name.to_owned();
         LossError::Store { store, cause }
-    }
-}
-
-fn first_slot(channel: &ChannelRecord, epoch: Epoch) -> u64 {
-    if epoch == channel.checkpoint.epoch {
-        channel.checkpoint.slot.0
-    } else {
-        0
     }
 }
 

@@ -149,7 +149,7 @@ async fn all_fail(zone: &dyn ZoneStore, like: fn(&StoreError) -> bool) {
         zone.upload("a", &payload).await,
         zone.get("a", ReadRange::Full).await.map(drop),
         zone.list("", None, 10).await.map(drop),
-        zone.delete("a").await,
+        zone.delete(&millrace_wal::unproven("a")).await,
     ];
     for (call, result) in results.into_iter().enumerate() {
         let error = result.expect_err("it fails");

@@ -12,6 +12,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::segment::SegmentObjectId;
@@ -22,12 +23,12 @@ use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::interleaved::{self, Interleaved, Span};
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep};
 use tracing::field::Empty;
 
 use super::candidates::Candidates;
 use super::unreadable::Unreadable;
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Bytes that are rewritten in a second, so as not to disturb other work.
 const BYTES_PER_SECOND: u64 = 64 << 20;
@@ -64,6 +65,45 @@ pub struct Compaction {
     unread: Unreadable,
 }
 
+#[async_trait]
+impl BackgroundTask for Compaction {
+    const NAME: &'static str = "compaction";
+
+    async fn wait(&mut self) {
+        sleep(self.interval).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let owned = self.channels.owned_epochs();
+        self.interleaved
+            .retain(|channel, _| owned.iter().any(|(id, _)| id == channel));
+        self.candidates.forget_unused();
+        if self.unread.release(Instant::now()) {
+            self.settled.clear();
+        }
+        self.unshortened.release(Instant::now());
+        self.shortened
+            .retain(|_, since| since.elapsed() < SHORTENED_PAUSE);
+        for (channel, epoch) in &owned {
+            if let Err(error) = self.merge(*channel, *epoch, round).await {
+                tracing::warn!(%channel, %error, "failed to merge segments; will retry");
+                // The next round leaves it out.
+                if let Some(object) = error.unread() {
+                    self.unread.failed(object, Instant::now(), &error);
+                }
+                round.fail(0, error);
+            }
+        }
+        if let Err(error) = self.shorten(&owned, round).await {
+            tracing::warn!(%error, "failed to compact trimmed segments; will retry");
+            round.fail(0, error);
+        }
+        self.unread.report(round);
+        self.unshortened.report(round);
+        Ok(())
+    }
+}
+
 impl Compaction {
     pub fn new(channels: Channels, compactor: Compactor, trimmed: MostlyTrimmed, interval: Duration) -> Self {
         Self {
@@ -81,41 +121,9 @@ impl Compaction {
         }
     }
 
-    /// Runs until cancelled; a failed round is logged and the next one tries again.
-    pub async fn run(mut self, stop: CancellationToken) {
-        while stop
-            .run_until_cancelled(tokio::time::sleep(self.interval))
-            .await
-            .is_some()
-        {
-            let owned = self.channels.owned_epochs();
-            self.interleaved
-                .retain(|channel, _| owned.iter().any(|(id, _)| id == channel));
-            self.candidates.forget_unused();
-            if self.unread.release(Instant::now()) {
-                self.settled.clear();
-            }
-            self.unshortened.release(Instant::now());
-            self.shortened
-                .retain(|_, since| since.elapsed() < SHORTENED_PAUSE);
-            for (channel, epoch) in &owned {
-                if let Some(Err(error)) = stop.run_until_cancelled(self.merge(*channel, *epoch)).await {
-                    tracing::warn!(%channel, %error, "failed to merge segments; will retry");
-                    // The next round leaves it out.
-                    if let Some(object) = error.unread() {
-                        self.unread.failed(object, Instant::now());
-                    }
-                }
-            }
-            if let Some(Err(error)) = stop.run_until_cancelled(self.shorten(&owned)).await {
-                tracing::warn!(%error, "failed to compact trimmed segments; will retry");
-            }
-        }
-    }
-
     /// Compacts until nothing is left that pays, or until nothing was replaced: then the same objects would be chosen
     /// again. After [`TURN`], the other channels come first.
-    async fn merge(&mut self, channel: ChannelId, epoch: Epoch) -> Result<(), MergeError> {
+    async fn merge(&mut self, channel: ChannelId, epoch: Epoch, round: &Round) -> Result<(), MergeError> {
         let began = Instant::now();
         while began.elapsed() < TURN {
             let (small_bytes, room) = (
@@ -144,7 +152,7 @@ impl Compaction {
                 if written.replaced == 0 {
                     return Ok(());
                 }
-                tokio::time::sleep(pause_after(written.bytes)).await;
+                sleep(pause_after(written.bytes)).await;
                 continue;
             }
             if room.is_some() {
@@ -165,6 +173,7 @@ impl Compaction {
                 }
             }
         }
+        round.postpone(1);
         Ok(())
     }
 
@@ -172,13 +181,13 @@ impl Compaction {
     fn back_off(&mut self, chosen: &[SegmentObjectId], error: &MergeError) {
         if matches!(error, MergeError::Store(_) | MergeError::Meta(_)) {
             for object in chosen {
-                self.unread.failed(*object, Instant::now());
+                self.unread.failed(*object, Instant::now(), error);
             }
         }
     }
 
     /// Rewrites the rest of mostly trimmed segments, under names of a channel that this node owns.
-    async fn shorten(&mut self, owned: &[(ChannelId, Epoch)]) -> Result<(), MergeError> {
+    async fn shorten(&mut self, owned: &[(ChannelId, Epoch)], round: &Round) -> Result<(), MergeError> {
         let mut tried = 0;
         while tried < SHORTENED_MAX
             && let Some((stream, trim)) = self.trimmed.next()
@@ -203,18 +212,19 @@ impl Compaction {
                 Ok(written) => {
                     self.shortened.insert(stream, Instant::now());
                     record(span, written);
-                    tokio::time::sleep(pause_after(written.bytes)).await;
+                    sleep(pause_after(written.bytes)).await;
                 }
                 // It is tried again when the next walk over the streams notes it.
                 Err(error @ MergeError::NoRoom(_)) => return Err(error),
                 Err(error @ MergeError::Meta(_)) => {
-                    self.unshortened.failed(stream, Instant::now());
+                    self.unshortened.failed(stream, Instant::now(), &error);
                     return Err(error);
                 }
                 // Other streams do not wait for it.
                 Err(error) => {
-                    self.unshortened.failed(stream, Instant::now());
+                    self.unshortened.failed(stream, Instant::now(), &error);
                     tracing::warn!(%stream, %error, "failed to compact a trimmed segment; will retry");
+                    round.fail(0, error);
                 }
             }
         }
@@ -289,7 +299,7 @@ impl Compaction {
         {
             bytes += sorted.bytes;
             replaced = replaced.saturating_add(sorted.replaced);
-            tokio::time::sleep(pause_after(sorted.bytes)).await;
+            sleep(pause_after(sorted.bytes)).await;
         }
         tracing::debug!(%channel, objects = chosen.len(), bytes, replaced, "sorted objects by stream");
         for object in chosen {
@@ -377,7 +387,11 @@ mod tests {
                 next
             );
         }
-        fixture.store.delete(&old.id.to_string()).await.unwrap();
+        fixture
+            .store
+            .delete(&millrace_wal::unproven(&old.id.to_string()))
+            .await
+            .unwrap();
         for stream in streams {
             let chain = compactor.meta.state().chain(stream, 0, 1).unwrap();
             let row = &chain[0].segment().unwrap().row;

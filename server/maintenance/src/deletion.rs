@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
@@ -30,11 +31,12 @@ use millrace_server_base::env::Env;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::manifest::Chains;
 use parking_lot::{Mutex, MutexGuard};
-use tokio_util::sync::CancellationToken;
+use tokio::time::sleep;
 
 use super::share::Share;
-use super::{rounds, tolerate_refusal};
-use crate::retention::tolerate_unread;
+use super::tolerate_refusal;
+use crate::drops::tolerate_unread;
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks for marks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -59,16 +61,15 @@ pub struct Deletion {
     pub untold: Mutex<BTreeMap<StreamId, ChannelId>>,
 }
 
-impl Deletion {
-    /// Runs until cancelled; a failed round is logged and the next one tries again.
-    pub async fn run(self, stop: CancellationToken) {
-        let rounds = rounds(INTERVAL, "failed to process deletions; will retry", || {
-            self.round()
-        });
-        stop.run_until_cancelled(rounds).await;
+#[async_trait]
+impl BackgroundTask for Deletion {
+    const NAME: &'static str = "deletion";
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
     }
 
-    async fn round(&self) -> Result<(), MetaError> {
+    async fn run(&mut self, round: &Round) -> RoundResult {
         let Some(share) = Share::of_task(Task::Deletion, self.node, &self.meta.state())? else {
             return Ok(());
         };
@@ -80,20 +81,20 @@ impl Deletion {
         basins.retain(|deleting| share.has_basin(deleting.basin.id));
         for deleting in basins.iter().filter(|deleting| !deleting.marked) {
             self.mark_streams(deleting.basin.id).await?;
+            round.postpone(1);
         }
-        self.purge_streams(share).await?;
+        self.purge_streams(share, round).await?;
         for deleting in basins.iter().filter(|deleting| deleting.marked) {
-            tolerate_refusal(
-                self.meta
-                    .propose(PurgeBasin {
-                        basin: deleting.basin.id,
-                    })
-                    .await,
-            )?;
+            let basin = deleting.basin.id;
+            if tolerate_refusal(self.meta.propose(PurgeBasin { basin }).await)?.is_none() {
+                round.postpone(1);
+            }
         }
         Ok(())
     }
+}
 
+impl Deletion {
     async fn mark_streams(&self, basin: BasinId) -> Result<(), MetaError> {
         for _ in 0..MARKS {
             let command = MarkBasinStreams {
@@ -110,12 +111,12 @@ impl Deletion {
             if step.done {
                 break;
             }
-            tokio::time::sleep(MARK_PAUSE).await;
+            sleep(MARK_PAUSE).await;
         }
         Ok(())
     }
 
-    async fn purge_streams(&self, share: Share) -> Result<(), MetaError> {
+    async fn purge_streams(&self, share: Share, round: &Round) -> Result<(), MetaError> {
         let mut after = None;
         loop {
             let page = self.meta.state().deleting_streams(after, PAGE)?;
@@ -127,7 +128,7 @@ impl Deletion {
             let own = streams.filter(|stream| share.has_stream(stream.id)).collect();
             let left = self.purge_together(own).await?;
             stream::iter(left)
-                .map(|stream| self.purge_stream(stream))
+                .map(|stream| self.purge_stream(stream, round))
                 .buffer_unordered(PURGES)
                 .try_collect::<()>()
                 .await?;
@@ -160,9 +161,10 @@ impl Deletion {
         Ok(left)
     }
 
-    async fn purge_stream(&self, stream: StreamRecord) -> Result<(), MetaError> {
+    async fn purge_stream(&self, stream: StreamRecord, round: &Round) -> Result<(), MetaError> {
         if let Some(open) = stream.open {
             self.tell_owner(stream.id, Some(open.channel)).await;
+            round.postpone(1);
             return Ok(());
         }
         if !self.is_due(&stream) {
@@ -170,8 +172,9 @@ impl Deletion {
         }
         // Nobody adds segments to a stream that is closed and marked.
         let has_segments = !self.meta.state().chain(stream.id, 0, 1)?.is_empty();
-        if !has_segments || tolerate_unread(stream.id, self.chains.drop_deleted(stream.id).await)? {
-            tolerate_refusal(self.meta.propose(PurgeStream { stream: stream.id }).await)?;
+        if !has_segments || tolerate_unread(stream.id, self.chains.drop_deleted(stream.id).await, round)? {
+            let purged = tolerate_refusal(self.meta.propose(PurgeStream { stream: stream.id }).await)?;
+            round.postpone(purged.is_none().into());
         }
         Ok(())
     }
@@ -245,7 +248,12 @@ mod tests {
         let open = &streams[..PAGE];
         fixture.activate(open).await;
         for manifest in &fixture.flush_and_pack_three().await[1..] {
-            fixture.cell.segments.delete(&manifest.to_string()).await.unwrap();
+            fixture
+                .cell
+                .segments
+                .delete(&millrace_wal::unproven(&manifest.to_string()))
+                .await
+                .unwrap();
         }
         let close = CloseStreamlet {
             stream: STREAM,
@@ -253,10 +261,16 @@ mod tests {
             channel: CHANNEL,
             epoch: fixture.channel().epoch,
         };
-        let deletion = delete_basin(&fixture).await;
+        let mut deletion = delete_basin(&fixture).await;
         deletion.mark_streams(BasinId(1)).await.unwrap();
         deletion.meta.propose(close).await.unwrap();
-        deletion.round().await.unwrap();
+        let round = Round::default();
+        deletion.run(&round).await.unwrap();
+        assert_eq!(
+            round.finish(),
+            (open.len() as u64 + 1, None),
+            "the streams and their basin"
+        );
         let left = deletion.meta.state().streams_after(None, 0).unwrap();
         assert_eq!(left.iter().map(|stream| stream.id).collect::<Vec<_>>(), open);
     }

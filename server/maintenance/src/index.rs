@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::id::StreamId;
 use millrace_metadata::command::{INDEX_LIMIT_MAX, IndexStreams, RebuildStreamIndex};
 use millrace_metadata::error::StoreError;
@@ -20,7 +21,8 @@ use millrace_server_base::clock::CellClock;
 use millrace_server_base::metrics::{Counter, Registry};
 use millrace_server_base::space::Space;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
+
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks for work.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +63,35 @@ pub struct Indexing {
     period: Option<u128>,
     /// A mismatch was found in this build, and the command that discards it is not known to be applied.
     wrong_build: Option<u64>,
+    has_started: bool,
+}
+
+#[async_trait]
+impl BackgroundTask for Indexing {
+    const NAME: &'static str = "index";
+
+    async fn wait(&mut self) {
+        if std::mem::replace(&mut self.has_started, true) {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        match self.maintain().await {
+            Err(error) if error.retryable() => {
+                tracing::info!(%error, "work on the stream index was interrupted; will retry");
+                round.fail(0, error);
+            }
+            done => done?,
+        }
+        if self.leads()
+            && self.meta.version()?.has(Feature::StreamIndex)
+            && !self.meta.state().is_indexed()?
+        {
+            round.postpone(1);
+        }
+        Ok(())
+    }
 }
 
 impl Indexing {
@@ -73,6 +104,7 @@ impl Indexing {
             mismatches: Counter::default(),
             period: None,
             wrong_build: None,
+            has_started: false,
         }
     }
 
@@ -88,24 +120,7 @@ impl Indexing {
         registry.counter("stream_index_mismatches", help, &self.mismatches);
     }
 
-    /// Runs until cancelled; a failed round is logged and the next one tries again.
-    pub async fn run(mut self, stop: CancellationToken) {
-        let rounds = async {
-            loop {
-                match self.round().await {
-                    Ok(()) => {}
-                    Err(error) if error.retryable() => {
-                        tracing::info!(%error, "work on the stream index was interrupted; will retry");
-                    }
-                    Err(error) => tracing::warn!(%error, "failed to maintain the stream index; will retry"),
-                }
-                sleep(INTERVAL).await;
-            }
-        };
-        stop.run_until_cancelled(rounds).await;
-    }
-
-    async fn round(&mut self) -> Result<(), MetaError> {
+    async fn maintain(&mut self) -> Result<(), MetaError> {
         // Followers keep track too, so that an election triggers no check.
         let is_check_due = self.has_period_ended(self.clock.earlier_ms());
         if !self.leads() || !self.meta.version()?.has(Feature::StreamIndex) {
@@ -228,17 +243,17 @@ mod tests {
         let half = u128::MAX / 2;
         fixture.create_streams(half..half + 20, Default::default()).await;
         let mut indexing = indexing(&fixture);
-        indexing.round().await.unwrap();
+        indexing.run(&Round::default()).await.unwrap();
         assert!(meta.state().index_progress().unwrap().is_none());
         fixture.finalize().await;
         meta.propose(IndexStreams { limit: 5 }).await.unwrap();
         indexing.pace.step_streams = 5;
         assert!((0.49..0.51).contains(&built(meta).unwrap()));
-        indexing.round().await.unwrap();
+        indexing.run(&Round::default()).await.unwrap();
         assert_eq!(built(meta).unwrap(), 1.0);
         assert_eq!(indexing.check().await.unwrap(), IndexVerdict::Right);
         let before = meta.applied_index();
-        indexing.round().await.unwrap();
+        indexing.run(&Round::default()).await.unwrap();
         assert_eq!(meta.applied_index(), before, "a complete index needs no command");
     }
 
@@ -250,7 +265,7 @@ mod tests {
         let mut indexing = indexing(&fixture);
         for has_room in [false, true] {
             indexing.has_room = Box::new(move || has_room);
-            indexing.round().await.unwrap();
+            indexing.run(&Round::default()).await.unwrap();
             assert_eq!(fixture.cell.meta.state().is_indexed().unwrap(), has_room);
         }
     }
@@ -281,7 +296,7 @@ mod tests {
         let (build, what) = (current(), "an entry is missing".to_owned());
         let mut indexing = indexing(&fixture);
         indexing.report(IndexVerdict::Wrong { build, what });
-        indexing.round().await.unwrap();
+        indexing.run(&Round::default()).await.unwrap();
         assert_ne!(current(), build);
         assert_eq!(indexing.mismatches.get(), 1);
         assert_eq!(indexing.check().await.unwrap(), IndexVerdict::Right);

@@ -1,15 +1,17 @@
 //! Background tasks: work that no request waits for.
 //!
 //! Every step is a command that may be repeated, and the metadata say what is left to do. So a node that stops in the
-//! middle leaves nothing undone. Nodes share the work (`share`).
+//! middle leaves nothing undone. Nodes share the work (`share`), and one `runner` runs every task.
 //!
 //! | module | does |
 //! |---|---|
-//! | `retention` | drops segments that are trimmed or too old, deletes empty streams and expired tokens |
+//! | `retention` | drops segments that are too old, deletes empty streams and expired tokens |
+//! | `trims` | drops segments below a trim point |
 //! | `index` | builds the stream index, and checks it once a day |
 //! | `deletion` | purges deleted streams and basins |
 //! | `compaction` | joins small segment objects, and rewrites mostly dead ones |
 //! | `pack` | moves the oldest segments of a long stream into manifests |
+//! | `chunks` | deletes flushed chunks |
 //! | `objects` | deletes segment objects that nothing names any more |
 //! | `sweeps`, with `sweep` | deletes orphans: objects that nothing ever named |
 //! | `repair`, `segment_repair` | give a replica store what it missed |
@@ -19,8 +21,10 @@
 //! | `verify` | compares all stored objects with the metadata, when an operator asks for it |
 
 mod candidates;
+pub mod chunks;
 pub mod compaction;
 pub mod deletion;
+mod drops;
 pub mod index;
 mod long_streams;
 pub mod objects;
@@ -28,35 +32,19 @@ pub mod pack;
 pub mod repair;
 pub mod replace_alone;
 pub mod retention;
+pub mod runner;
 pub mod segment_repair;
 pub mod share;
 pub mod sweep;
 pub mod sweeps;
+pub mod trims;
 mod unreadable;
 pub mod upgrade;
 pub mod usage;
 pub mod verify;
 mod young_trims;
 
-use std::convert::Infallible;
-use std::future::Future;
-use std::time::Duration;
-
 use millrace_raft::error::MetaError;
-
-/// Repeats rounds for ever, with a pause before each. A failed round is logged with the text `held_up`; the next one
-/// tries again.
-async fn rounds<F>(pause: Duration, held_up: &str, mut round: impl FnMut() -> F) -> Infallible
-where
-    F: Future<Output = Result<(), MetaError>>,
-{
-    loop {
-        tokio::time::sleep(pause).await;
-        if let Err(error) = round().await {
-            tracing::warn!(%error, "{held_up}");
-        }
-    }
-}
 
 /// A refusal means "not now", or that another node was quicker. Neither is an error for a task.
 fn tolerate_refusal<T>(result: Result<T, MetaError>) -> Result<Option<T>, MetaError> {

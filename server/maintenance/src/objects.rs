@@ -8,23 +8,22 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::stream::{self, StreamExt};
 use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::command::ForgetObjects;
-use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::config::Task;
 use millrace_server_base::env::Env;
 use millrace_server_channel::claims::Claims;
 use millrace_server_stores::holds::Holds;
-use millrace_wal::ZoneStore;
-use parking_lot::Mutex;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use millrace_wal::{DeadKey, Proof, ZoneStore};
+use tokio::time::{Instant, sleep};
 
 use super::share::Share;
-use super::{rounds, tolerate_refusal};
+use super::tolerate_refusal;
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks for dead objects.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -43,7 +42,7 @@ pub struct DeadObjects {
     /// Time for readers that have begun with an object to finish.
     pub grace: Duration,
     /// `None` on a standalone node, where one clock dates an object's death and measures its grace.
-    pub applied: Option<Mutex<Applied>>,
+    pub applied: Option<Applied>,
 }
 
 /// When this node had applied which log index, the oldest first. The grace is measured with it as well, because the wall
@@ -62,18 +61,18 @@ impl Applied {
     }
 }
 
-impl DeadObjects {
-    /// Runs until cancelled; a failed round is logged and the next one tries again.
-    pub async fn run(self, stop: CancellationToken) {
-        let held_up = "failed to delete unreferenced segment objects; will retry";
-        stop.run_until_cancelled(rounds(INTERVAL, held_up, || self.round()))
-            .await;
+#[async_trait]
+impl BackgroundTask for DeadObjects {
+    const NAME: &'static str = "gc";
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
     }
 
-    async fn round(&self) -> Result<(), MetaError> {
+    async fn run(&mut self, round: &Round) -> RoundResult {
         let index = self.meta.applied_index();
-        let aged_through = self.applied.as_ref().map_or(u64::MAX, |applied| {
-            applied.lock().before(self.grace, index, Instant::now())
+        let aged_through = self.applied.as_mut().map_or(u64::MAX, |applied| {
+            applied.before(self.grace, index, Instant::now())
         });
         let state = self.meta.state();
         let Some(share) = Share::of_task(Task::Gc, self.node, &state)? else {
@@ -85,7 +84,8 @@ impl DeadObjects {
             let mut page = state.dead_objects(after, PAGE)?;
             page.retain(|dead| dead.cursor.log_index() <= aged_through);
             if let Some(held_after) = self.holds.keep_after() {
-                page.retain(|dead| dead.cursor.log_index() <= held_after);
+                let held = page.extract_if(.., |dead| dead.cursor.log_index() > held_after);
+                round.postpone(held.filter(|dead| share.has_object(dead.object)).count());
             }
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.cursor);
@@ -100,12 +100,16 @@ impl DeadObjects {
                 continue;
             }
             // An older copy of the metadata still needs these objects.
-            if let Err(error) = self.claims.renew(self.grace).await {
-                tracing::info!(%error, "failed to renew the store claim; postponing deletion of unreferenced segment objects");
-                return Ok(());
-            }
+            let claimed = match self.claims.before_deleting(self.grace).await {
+                Ok(claimed) => claimed,
+                Err(error) => {
+                    tracing::info!(%error, "failed to renew the store claim; postponing deletion of unreferenced segment objects");
+                    round.fail(due.len(), error);
+                    return Ok(());
+                }
+            };
             let deleted: Vec<_> = stream::iter(due)
-                .map(|object| self.delete(object))
+                .map(|object| self.delete(object, Proof::Released(claimed), round))
                 .buffer_unordered(DELETES)
                 .filter_map(std::future::ready)
                 .collect()
@@ -115,13 +119,21 @@ impl DeadObjects {
             }
         }
     }
+}
 
+impl DeadObjects {
     /// Returns the object if it is deleted now.
-    async fn delete(&self, object: SegmentObjectId) -> Option<SegmentObjectId> {
-        match self.store.delete(&object.to_string()).await {
+    async fn delete(&self, object: SegmentObjectId, proof: Proof, round: &Round) -> Option<SegmentObjectId> {
+        let delete = async {
+            self.store
+                .delete(&DeadKey::new(&object.to_string(), proof)?)
+                .await
+        };
+        match delete.await {
             Ok(()) => Some(object),
             Err(error) => {
                 tracing::info!(%object, %error, "failed to delete an unreferenced segment object; will retry");
+                round.fail(1, error);
                 None
             }
         }
@@ -157,7 +169,7 @@ mod tests {
             dead.push(fixture.flush_and_trim(1, slot).await.to_string());
         }
         faults.add(Rule::new(Fault::FailBefore).op(Op::Delete).times(PAGE as u64));
-        let task = DeadObjects {
+        let mut task = DeadObjects {
             node: NODE,
             env: Env::system(),
             meta: fixture.cell.meta.clone(),
@@ -168,7 +180,10 @@ mod tests {
             applied: None,
         };
         for left in [&dead[..PAGE], &[]] {
-            task.round().await.unwrap();
+            let round = Round::default();
+            task.run(&round).await.unwrap();
+            let (backlog, error) = round.finish();
+            assert_eq!((backlog, error.is_none()), (left.len() as u64, left.is_empty()));
             assert_eq!(fixture.keys().await, left);
             assert_eq!(task.meta.state().dead_objects(None, 0).unwrap().len(), left.len());
         }

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, NodeId, StreamId};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
@@ -16,10 +17,11 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::config::Task;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::manifest::{ChainError, Chains};
-use tokio_util::sync::CancellationToken;
+use tokio::time::sleep;
 
 use super::long_streams::LongStreams;
 use super::share::Crew;
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Rows of a stream that are read at a time.
 const LINKS: usize = if cfg!(test) { 2 } else { 1000 };
@@ -50,6 +52,39 @@ pub struct Packing {
     long: LongStreams,
 }
 
+#[async_trait]
+impl BackgroundTask for Packing {
+    const NAME: &'static str = "manifests";
+
+    async fn wait(&mut self) {
+        sleep(self.interval).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let shares = Crew::read(&self.chains.meta.state())?.shares(Task::Manifests, self.node);
+        for id in self.long.pending(&shares).await? {
+            let stream = self.chains.meta.state().stream_by_id(id)?;
+            let Some(stream) = stream else {
+                self.long.done(id);
+                continue;
+            };
+            match self.look_at(&stream).await {
+                Ok(true) => self.long.done(id),
+                Ok(false) => round.postpone(1),
+                Err(ChainError::Meta(error)) if !matches!(error, MetaError::Refused(_)) => {
+                    return Err(error.into());
+                }
+                Err(error) => {
+                    tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream");
+                    round.fail(1, format_args!("stream {id}: {error}"));
+                }
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+}
+
 impl Packing {
     pub fn new(node: NodeId, channels: Channels, chains: Chains, rows: usize, interval: Duration) -> Self {
         Self {
@@ -62,40 +97,6 @@ impl Packing {
             begun: HashMap::new(),
             passed: HashMap::new(),
         }
-    }
-
-    /// Runs until cancelled; a failed round is logged and the next one tries again.
-    pub async fn run(mut self, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            loop {
-                tokio::time::sleep(self.interval).await;
-                if let Err(error) = self.round().await {
-                    tracing::warn!(%error, "segment packing failed; will retry");
-                }
-            }
-        })
-        .await;
-    }
-
-    async fn round(&mut self) -> Result<(), MetaError> {
-        let shares = Crew::read(&self.chains.meta.state())?.shares(Task::Manifests, self.node);
-        for id in self.long.pending(&shares).await? {
-            let stream = self.chains.meta.state().stream_by_id(id)?;
-            let Some(stream) = stream else {
-                self.long.done(id);
-                continue;
-            };
-            match self.look_at(&stream).await {
-                Ok(true) => self.long.done(id),
-                Ok(false) => {}
-                Err(ChainError::Meta(error)) if !matches!(error, MetaError::Refused(_)) => return Err(error),
-                Err(error) => {
-                    tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream");
-                }
-            }
-            tokio::task::coop::consume_budget().await;
-        }
-        Ok(())
     }
 
     /// Number of newest rows that are not packed, because they may still be compacted.

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
 use millrace_metadata::error::StoreError;
@@ -24,8 +25,9 @@ use millrace_server_channel::wals::Wals;
 use millrace_server_stores::express::ExpressZones;
 use millrace_wal::{ChunkId, Repaired, Wal};
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
+
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks. A chunk is looked for only in the look after the one that saw it durable, because its copies
 /// may still be on their way.
@@ -45,6 +47,7 @@ pub struct Repair {
     pub zones: ExpressZones,
     /// Time after which every store is listed again, even without a reason.
     pub full_interval: Duration,
+    pub progress: Progress,
 }
 
 /// What is known about a channel's copies in one store.
@@ -61,7 +64,9 @@ type Of = (ChannelId, usize);
 
 /// The results of earlier looks.
 #[derive(Default)]
-struct Progress {
+pub struct Progress {
+    /// The start of the last full scan.
+    since: Option<Instant>,
     known: BTreeMap<Of, Known>,
     /// The ends of what was durable at the last look.
     ends: BTreeMap<ChannelId, (Epoch, u64)>,
@@ -77,32 +82,31 @@ struct Proven {
     end: u64,
 }
 
-impl Repair {
-    /// Runs until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            let mut progress = Progress::default();
-            let mut full_at = Instant::now() + self.full_interval;
-            loop {
-                sleep(INTERVAL).await;
-                if Instant::now() >= full_at {
-                    progress.known.clear();
-                    full_at = Instant::now() + self.full_interval;
-                }
-                if let Some(wal) = self.wals.of_class(StorageClass::Express)
-                    && let Err(error) = self.look(&wal, &mut progress).await
-                {
-                    tracing::warn!(%error, "Express repair scan failed; will retry");
-                }
-                if let Err(error) = self.heal().await {
-                    tracing::warn!(%error, "failed to replace corrupt copies in Express zones; will retry");
-                }
-            }
-        })
-        .await;
+#[async_trait]
+impl BackgroundTask for Repair {
+    const NAME: &'static str = "chunk-repair";
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
     }
 
-    async fn look(&self, wal: &Wal, progress: &mut Progress) -> Result<(), StoreError> {
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let mut progress = std::mem::take(&mut self.progress);
+        if progress.since.get_or_insert_with(Instant::now).elapsed() >= self.full_interval {
+            progress.known.clear();
+            progress.since = Some(Instant::now());
+        }
+        let scanned = match self.wals.of_class(StorageClass::Express) {
+            Some(wal) => self.look(&wal, &mut progress, round).await,
+            None => Ok(()),
+        };
+        self.progress = progress;
+        Ok(scanned.and(self.heal(round).await)?)
+    }
+}
+
+impl Repair {
+    async fn look(&self, wal: &Wal, progress: &mut Progress, round: &Round) -> Result<(), StoreError> {
         let mut backlog = vec![0; wal.gens().len()];
         let zones = wal.metrics().zones.iter();
         let dropped = zones
@@ -124,7 +128,7 @@ impl Repair {
             };
             let proven = self.proven(*channel, owned.epoch, *end)?;
             for (zone, backlog) in backlog.iter_mut().enumerate() {
-                *backlog += self.zone(wal, progress, *channel, zone, &proven).await;
+                *backlog += self.zone(wal, progress, *channel, zone, &proven, round).await;
             }
         }
         (progress.ends, progress.dropped) = (ends, dropped);
@@ -132,20 +136,19 @@ impl Repair {
             .known
             .retain(|(channel, _), _| progress.ends.contains_key(channel));
         self.zones.set_backlog(&backlog);
+        round.postpone(backlog.iter().sum::<u64>() as usize);
         Ok(())
     }
 
     /// Replaces bad copies of chunks that readers have found. In an epoch without a recorded end they stay until their
     /// records are in segments: a recovery must not find the slot empty.
-    async fn heal(&self) -> Result<(), StoreError> {
+    async fn heal(&self, round: &Round) -> Result<(), StoreError> {
         let Some(wal) = self.wals.of_class(StorageClass::Express) else {
             return Ok(());
         };
         for (chunk, zone) in wal.bad_copies() {
             let settled = match self.meta.state().channel(chunk.channel)? {
-                Some(channel)
-                    if (channel.checkpoint.epoch, channel.checkpoint.slot) <= (chunk.epoch, chunk.slot) =>
-                {
+                Some(channel) if !channel.is_flushed(chunk.epoch, chunk.slot) => {
                     let epoch = channel.epochs.iter().find(|(epoch, _)| *epoch == chunk.epoch);
                     let end = epoch.and_then(|(_, state)| state.seal).map(|seal| seal.end);
                     end.is_some_and(|end| chunk.slot < end)
@@ -169,6 +172,7 @@ impl Repair {
                 Ok(Repaired::NoSource) => {}
                 Err(error) => {
                     tracing::info!(%chunk, zone = zone + 1, %error, "failed to replace a corrupt copy of a chunk; will retry");
+                    round.fail(1, error);
                 }
             }
         }
@@ -180,23 +184,10 @@ impl Repair {
         let Some(record) = self.meta.state().channel(channel)? else {
             return Ok(Vec::new());
         };
-        let checkpoint = record.checkpoint;
-        let epochs = record.epochs.iter().filter_map(|(epoch, state)| {
-            let start = match (*epoch).cmp(&checkpoint.epoch) {
-                std::cmp::Ordering::Less => return None,
-                std::cmp::Ordering::Equal => checkpoint.slot.0,
-                std::cmp::Ordering::Greater => 0,
-            };
-            let end = match state.seal {
-                Some(seal) => seal.end.0,
-                None if *epoch == current => end,
-                None => state.adopted,
-            };
-            (start < end).then_some(Proven {
-                epoch: *epoch,
-                start,
-                end,
-            })
+        let epochs = record.expected_chunks().filter_map(|(epoch, state, slots)| {
+            let is_open = state.seal.is_none() && epoch == current;
+            let (start, end) = (slots.start, if is_open { end } else { slots.end });
+            (start < end).then_some(Proven { epoch, start, end })
         });
         Ok(epochs.collect())
     }
@@ -209,6 +200,7 @@ impl Repair {
         channel: ChannelId,
         zone: usize,
         proven: &[Proven],
+        round: &Round,
     ) -> u64 {
         let Some(last) = proven.last() else { return 0 };
         // Chunks that were given up on since may be behind the ends. They are a reason for the next look.
@@ -245,7 +237,7 @@ impl Repair {
                             millrace.chunks = missing.chunks.len() as i64
                         );
                         let failed = self
-                            .copy(wal, zone, missing.chunks)
+                            .copy(wal, zone, missing.chunks, round)
                             .instrument(span.clone())
                             .await;
                         if failed > 0 {
@@ -256,6 +248,7 @@ impl Repair {
                     }
                     Err(error) => {
                         tracing::debug!(%channel, zone = zone + 1, %error, "failed to list the zone; will retry");
+                        round.fail(0, error);
                         left += 1;
                         None
                     }
@@ -269,7 +262,7 @@ impl Repair {
     }
 
     /// Returns how many chunks could not be copied.
-    async fn copy(&self, wal: &Wal, zone: usize, missing: Vec<ChunkId>) -> u64 {
+    async fn copy(&self, wal: &Wal, zone: usize, missing: Vec<ChunkId>, round: &Round) -> u64 {
         let all = missing.len() as u64;
         let (mut created, mut conflicts) = (0, 0);
         let mut wait = Duration::ZERO;
@@ -287,6 +280,7 @@ impl Repair {
                 Ok(Repaired::Present | Repaired::NoSource) => {}
                 Err(error) => {
                     tracing::info!(%chunk, zone = zone + 1, %error, "failed to copy a missing chunk to the zone; will retry");
+                    round.fail(0, error);
                     return all - done;
                 }
             }

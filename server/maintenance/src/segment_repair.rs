@@ -13,10 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Incarnation, NodeId, ZoneGen};
-use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId, SegmentOrigin};
+use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_server_base::config::{EXPRESS_ZONES, Task, zone_numbers};
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_server_channel::peer::channels::Channels;
@@ -24,12 +25,12 @@ use millrace_server_stores::cell::{Area, Cell};
 use millrace_server_stores::express::ExpressZones;
 use millrace_server_stores::is_given_up;
 use millrace_server_stores::mirror::MirroredStore;
-use millrace_wal::segment::Manifest;
-use millrace_wal::{Blocking, Payload, ReadRange, StoreError, ZoneStore, verify_object};
+use millrace_wal::probe::{self, CopyState, Defect, check_object, heal};
+use millrace_wal::{ReadRange, StoreError, ZoneStore};
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 use tracing::info_span;
 
+use crate::runner::{BackgroundTask, Round, RoundResult};
 use crate::share::{Crew, Share};
 use crate::sweep::{SweepError, needed};
 
@@ -49,6 +50,15 @@ pub struct SegmentRepair {
     pub mirror: Arc<MirroredStore>,
     /// Time after which every store is listed again, even without a reason.
     pub full_interval: Duration,
+    pub progress: Progress,
+}
+
+/// The results of earlier rounds.
+#[derive(Default)]
+pub struct Progress {
+    looked: [Option<Looked>; EXPRESS_ZONES],
+    /// The start of the last full scan.
+    since: Option<Instant>,
 }
 
 /// The situation when a store was last compared and had everything.
@@ -60,56 +70,62 @@ struct Looked {
     zone_gen: ZoneGen,
 }
 
-/// The copy of an object in one store.
-#[derive(Debug)]
-enum Copy {
-    Whole(Bytes),
-    Absent,
-    /// Not the bytes that were written, for this reason.
-    Bad(String),
+#[async_trait]
+impl BackgroundTask for SegmentRepair {
+    const NAME: &'static str = "repair";
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let Progress { mut looked, since } = std::mem::take(&mut self.progress);
+        let since = since.filter(|since| since.elapsed() < self.full_interval);
+        if since.is_none() {
+            looked = Default::default();
+        }
+        self.progress.since = since.or(Some(Instant::now()));
+        if let Err(error) = self.marked_corrupt(round).await {
+            tracing::info!(%error, "failed to replace corrupt copies of segment objects; will retry");
+            round.fail(1, error);
+        }
+        for (zone, looked) in looked.iter_mut().enumerate() {
+            match self.look(zone, looked, round).await {
+                Ok(left) => {
+                    let backlog = left.unwrap_or_else(|| self.mirror.missed(zone).len() as u64);
+                    self.zones.set_segment_backlog(zone, backlog);
+                    round.postpone(backlog as usize);
+                }
+                Err(error) => {
+                    tracing::info!(zone = zone + 1, %error, "failed to copy missing segment objects to the zone; will retry");
+                    round.fail(self.mirror.missed(zone).len(), error);
+                }
+            }
+        }
+        self.progress.looked = looked;
+        Ok(())
+    }
 }
 
 impl SegmentRepair {
-    /// Runs until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            let mut looked: [Option<Looked>; EXPRESS_ZONES] = Default::default();
-            let mut full_at = Instant::now() + self.full_interval;
-            loop {
-                sleep(INTERVAL).await;
-                if Instant::now() >= full_at {
-                    looked = Default::default();
-                    full_at = Instant::now() + self.full_interval;
-                }
-                if let Err(error) = self.marked_corrupt().await {
-                    tracing::info!(%error, "failed to replace corrupt copies of segment objects; will retry");
-                }
-                for (zone, looked) in looked.iter_mut().enumerate() {
-                    if let Err(error) = self.look(zone, looked).await {
-                        tracing::info!(zone = zone + 1, %error, "failed to copy missing segment objects to the zone; will retry");
-                    }
-                }
-            }
-        })
-        .await;
-    }
-
-    async fn look(&self, zone: usize, looked: &mut Option<Looked>) -> Result<(), SweepError> {
+    /// Returns how many objects the store still lacks, if it was compared with the others.
+    async fn look(
+        &self,
+        zone: usize,
+        looked: &mut Option<Looked>,
+        round: &Round,
+    ) -> Result<Option<u64>, SweepError> {
         if !self.zones.is_ok(zone) {
             // Nobody knows what it has. It lacks at least what was stored without it.
             *looked = None;
-            let missed = self.mirror.missed(zone).len();
-            self.zones.set_segment_backlog(zone, missed as u64);
-            return Ok(());
+            return Ok(None);
         }
-        self.missed(zone).await?;
+        self.missed(zone, round).await?;
         let crew = Crew::read(&self.cell.meta.state()).map_err(millrace_raft::error::MetaError::from)?;
         let share = crew.shares(Task::Repair, self.node).pop();
         let (Some((zone_gen, store)), Some(share)) = (self.store(zone), share) else {
             *looked = None;
-            let missed = self.mirror.missed(zone).len();
-            self.zones.set_segment_backlog(zone, missed as u64);
-            return Ok(());
+            return Ok(None);
         };
         let now = Looked {
             share,
@@ -117,9 +133,7 @@ impl SegmentRepair {
             zone_gen,
         };
         if looked.as_ref() == Some(&now) {
-            let missed = self.mirror.missed(zone).len();
-            self.zones.set_segment_backlog(zone, missed as u64);
-            return Ok(());
+            return Ok(None);
         }
         let (mut copied, mut left) = (0, 0);
         let owned = self.channels.owned();
@@ -138,7 +152,7 @@ impl SegmentRepair {
                 millrace.zone = zone as i64 + 1,
                 millrace.objects = page.len() as i64
             );
-            let (new, corrupt) = self.copy_all(zone, &*store, page).traced(span).await?;
+            let (new, corrupt) = self.copy_all(zone, &*store, page, round).traced(span).await?;
             copied += new;
             left += corrupt;
         }
@@ -149,9 +163,8 @@ impl SegmentRepair {
                 "copied missing segment objects to the zone"
             );
         }
-        self.zones.set_segment_backlog(zone, left);
         *looked = (lacking.is_complete && left == 0).then_some(now);
-        Ok(())
+        Ok(Some(left))
     }
 
     /// Copies these objects. Returns how many were copied, and how many have no intact copy in any store.
@@ -160,6 +173,7 @@ impl SegmentRepair {
         zone: usize,
         store: &dyn ZoneStore,
         objects: Vec<SegmentObjectId>,
+        round: &Round,
     ) -> Result<(u64, u64), SweepError> {
         let (mut copied, mut corrupt) = (0, 0);
         for id in objects {
@@ -168,6 +182,7 @@ impl SegmentRepair {
                 // The other objects are copied nevertheless.
                 Err(SweepError::Store(StoreError::Corrupt(why))) => {
                     tracing::error!(object = %id, zone = zone + 1, why, "an object is missing from the zone, and no zone has an intact copy");
+                    round.fail(0, why);
                     corrupt += 1;
                 }
                 Err(error) => return Err(error),
@@ -176,8 +191,16 @@ impl SegmentRepair {
         Ok((copied, corrupt))
     }
 
-    fn blocking(&self) -> Blocking {
-        self.zones.blocking()
+    /// Reads and checks the copy of an object in one store.
+    async fn probe(
+        &self,
+        store: &dyn ZoneStore,
+        id: SegmentObjectId,
+    ) -> Result<CopyState<Bytes>, StoreError> {
+        let copy = probe::read(store.once(), &id.to_string()).await?;
+        let check = move || copy.check(|bytes| check_object(id, &bytes).map(|()| bytes));
+        let checked = self.zones.blocking().run(check).await;
+        checked.ok_or_else(|| StoreError::Retry("the node is stopping".into()))
     }
 
     /// The store at this place, and its generation.
@@ -187,7 +210,7 @@ impl SegmentRepair {
     }
 
     /// Copies to the store what this node has stored without it.
-    async fn missed(&self, zone: usize) -> Result<(), SweepError> {
+    async fn missed(&self, zone: usize, round: &Round) -> Result<(), SweepError> {
         let missed = self.mirror.missed(zone);
         let (Some((_, store)), false) = (self.store(zone), missed.is_empty()) else {
             return Ok(());
@@ -198,7 +221,7 @@ impl SegmentRepair {
                 && let Ok(id) = key.parse()
                 && store.once().get(&key, ReadRange::Suffix(0)).await?.is_none()
             {
-                let (_, left) = self.copy_all(zone, &*store, vec![id]).await?;
+                let (_, left) = self.copy_all(zone, &*store, vec![id], round).await?;
                 if left > 0 {
                     continue;
                 }
@@ -219,7 +242,7 @@ impl SegmentRepair {
             return Ok(false);
         };
         let pause = Duration::from_secs(1).mul_f64(bytes.len() as f64 / BYTES_PER_SECOND as f64);
-        put(store, id, bytes).await?;
+        heal(store.once(), &id.to_string(), Defect::Absent, bytes).await?;
         self.zones.repaired(zone, 1);
         sleep(pause).await;
         Ok(true)
@@ -232,11 +255,11 @@ impl SegmentRepair {
             let Some((_, store)) = self.store(other) else {
                 continue;
             };
-            match look_at(&*store, id, self.blocking()).await {
-                Ok(Copy::Whole(bytes)) => return Ok(Some(bytes)),
-                Ok(Copy::Absent) => {}
-                Ok(Copy::Bad(why)) => {
-                    tracing::warn!(object = %id, zone = other + 1, why, "corrupt copy of a segment object");
+            match self.probe(&*store, id).await {
+                Ok(CopyState::Intact(bytes)) => return Ok(Some(bytes)),
+                Ok(CopyState::Absent) => {}
+                Ok(CopyState::Damaged(why)) => {
+                    tracing::warn!(object = %id, zone = other + 1, %why, "corrupt copy of a segment object");
                     failed = Some(StoreError::Corrupt(format!("{id}: {why}")));
                 }
                 Err(error) => failed = Some(error),
@@ -254,7 +277,7 @@ impl SegmentRepair {
     }
 
     /// Checks all copies of the objects that readers have marked as corrupt, and replaces the bad ones.
-    async fn marked_corrupt(&self) -> Result<(), SweepError> {
+    async fn marked_corrupt(&self, round: &Round) -> Result<(), SweepError> {
         'objects: for key in self.mirror.marked_corrupt() {
             let Ok(id) = key.parse::<SegmentObjectId>() else {
                 self.mirror.settled(&key);
@@ -264,23 +287,23 @@ impl SegmentRepair {
                 let Some((_, store)) = self.store(zone) else {
                     continue;
                 };
-                if let Copy::Bad(why) = look_at(&*store, id, self.blocking()).await? {
+                if let CopyState::Damaged(why) = self.probe(&*store, id).await? {
                     let bytes = match self.source(zone, id).await {
                         Ok(Some(bytes)) => bytes,
                         Ok(None) => continue,
                         // It stays marked, and the other objects are healed nevertheless.
                         Err(SweepError::Store(StoreError::Corrupt(why))) => {
                             tracing::error!(object = %id, why, "no zone has an intact copy of an object");
+                            round.fail(1, why);
                             continue 'objects;
                         }
                         Err(error) => return Err(error),
                     };
                     // Readers find the object in the other stores meanwhile, and nobody draws a conclusion from its
                     // absence.
-                    store.once().delete(&key).await?;
-                    put(&*store, id, bytes).await?;
+                    heal(store.once(), &key, Defect::Damaged, bytes).await?;
                     self.zones.repaired(zone, 1);
-                    tracing::warn!(object = %id, zone = zone + 1, why, "replaced a corrupt copy of a segment object");
+                    tracing::warn!(object = %id, zone = zone + 1, %why, "replaced a corrupt copy of a segment object");
                 }
             }
             self.mirror.settled(&key);
@@ -404,44 +427,9 @@ pub async fn lacking(cell: &Cell, number: u32) -> Result<usize, SweepError> {
     }
 }
 
-/// Reads and checks the copy of an object in one store.
-async fn look_at(store: &dyn ZoneStore, id: SegmentObjectId, blocking: Blocking) -> Result<Copy, StoreError> {
-    let bytes = match store.once().get(&id.to_string(), ReadRange::Full).await {
-        Ok(None) => return Ok(Copy::Absent),
-        Ok(Some(bytes)) => bytes,
-        // Some stores check what they read.
-        Err(StoreError::Corrupt(why)) => return Ok(Copy::Bad(why)),
-        Err(error) => return Err(error),
-    };
-    let checked = blocking.run(move || match fault(&bytes, id) {
-        None => Copy::Whole(bytes),
-        Some(why) => Copy::Bad(why),
-    });
-    checked
-        .await
-        .ok_or_else(|| StoreError::Retry("the node is stopping".into()))
-}
-
-/// Why these are not the bytes of the object.
-fn fault(bytes: &Bytes, id: SegmentObjectId) -> Option<String> {
-    let found = match id.origin {
-        SegmentOrigin::Index => Manifest::decode(bytes).map(|index| index.id),
-        SegmentOrigin::Flush | SegmentOrigin::Merge => verify_object(bytes).map(|footer| footer.id),
-    };
-    match found {
-        Ok(found) if found == id => None,
-        Ok(found) => Some(format!("its key holds a different object: {found}")),
-        Err(error) => Some(error.to_string()),
-    }
-}
-
-/// Stores an object that is missing.
-async fn put(store: &dyn ZoneStore, id: SegmentObjectId, bytes: Bytes) -> Result<(), StoreError> {
-    store.once().upload(&id.to_string(), &Payload::from(bytes)).await
-}
-
 #[cfg(test)]
 mod tests {
+    use millrace_wal::fault::{Cut, FaultStore, Faults};
     use millrace_wal::{MemoryStore, Wal, WalOptions, Zone};
 
     use super::*;
@@ -469,5 +457,25 @@ mod tests {
             found.extend(page);
         }
         assert_eq!(found, [4, 5, 7, 8].map(|at| ids[at]));
+    }
+
+    #[tokio::test]
+    async fn a_comparison_is_complete_without_a_zone_only_if_that_was_given_up() {
+        let (fixture, faults) = (Fixture::new().await, Faults::new(1));
+        faults.cut(Cut::Refusing);
+        let memory = || Arc::new(MemoryStore::new());
+        for (zone_gen, is_complete) in [(102, false), (2, true)] {
+            let down = Arc::new(FaultStore::new(memory(), faults.clone()));
+            let zones = vec![
+                Zone::new(memory(), ZoneGen(101)),
+                Zone::new(down, ZoneGen(zone_gen)),
+                Zone::new(memory(), ZoneGen(103)),
+            ];
+            let wal = Wal::new(zones, 2, WalOptions::default()).unwrap();
+            fixture.cell.wals.set_express(wal);
+            let mut lacking = Lacking::new(fixture.cell.clone(), 0).unwrap();
+            assert_eq!(lacking.next().await.unwrap(), None);
+            assert_eq!(lacking.is_complete, is_complete);
+        }
     }
 }

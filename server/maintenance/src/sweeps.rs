@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::StreamExt;
 use millrace_api::id::NodeId;
 use millrace_server_base::config::Task;
@@ -11,9 +12,10 @@ use millrace_server_base::space::Space;
 use millrace_server_channel::claims::Claims;
 use millrace_server_stores::cell::{Cell, ObjectPath};
 use millrace_server_stores::holds::Holds;
-use tokio_util::sync::CancellationToken;
+use tokio::time::sleep;
 
 use super::share::Share;
+use crate::runner::{BackgroundTask, Round, RoundResult};
 use crate::sweep::{Remark, Scope, Sweep, SweepError, remove};
 
 /// Orphans that are remembered until the next sweep. Others are found again later.
@@ -42,30 +44,18 @@ pub struct Sweeps {
     /// readers may go on with released objects, and no longer than `interval`.
     pub interval_min: Duration,
     pub space: Space,
+    /// The result of the last sweep.
+    pub suspects: Suspects,
 }
 
-impl Sweeps {
-    /// Runs until cancelled.
-    pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            let mut suspects = Suspects::new();
-            loop {
-                self.pause().await;
-                match self.sweep(&suspects).await {
-                    Ok(found) => suspects = found,
-                    Err(error) => {
-                        tracing::warn!(%error, "orphan sweep failed; will retry");
-                    }
-                }
-            }
-        })
-        .await;
-    }
+#[async_trait]
+impl BackgroundTask for Sweeps {
+    const NAME: &'static str = "sweep";
 
-    async fn pause(&self) {
+    async fn wait(&mut self) {
         let until_full = async {
             loop {
-                tokio::time::sleep(self.interval_min).await;
+                sleep(self.interval_min).await;
                 if self.space.room_to_reclaim().is_some() && self.space.shortage().is_some() {
                     return;
                 }
@@ -75,9 +65,16 @@ impl Sweeps {
         let _ = tokio::time::timeout(self.interval, until_full).await;
     }
 
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        self.suspects = self.sweep(&self.suspects, round).await?;
+        Ok(())
+    }
+}
+
+impl Sweeps {
     /// Deletes the suspects that are still orphans, unless they may have become so after a running backup began. Returns
     /// the others that it found.
-    async fn sweep(&self, suspects: &Suspects) -> Result<Suspects, SweepError> {
+    async fn sweep(&self, suspects: &Suspects, round: &Round) -> Result<Suspects, SweepError> {
         let share = Share::of_task(Task::Sweep, self.node, &self.cell.meta.state())
             .map_err(millrace_raft::error::MetaError::from)?;
         let Some(share) = share else {
@@ -93,13 +90,19 @@ impl Sweeps {
                 Err(error) if failures < RETRIES => {
                     failures += 1;
                     tracing::info!(%error, "orphan sweep step failed; will retry");
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_PAUSE).await;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
             if let Some(error) = looked.passed_over {
                 tracing::info!(?looked.area, %error, "orphan sweep skipped a zone; will retry in a later sweep");
+                // A replica store that is down has a health condition of its own.
+                if error.retryable() {
+                    round.postpone(1);
+                } else {
+                    round.fail(1, error);
+                }
             }
             let mut proven = Vec::new();
             let (applied, held_after) = (self.cell.meta.applied_index(), self.holds.keep_after());
@@ -120,43 +123,50 @@ impl Sweeps {
                     }
                 }
             }
-            removed += self.remove(proven).await;
-            tokio::time::sleep(STEP_PAUSE).await;
+            let (due, failed) = (proven.len(), self.remove(proven, round).await);
+            removed += (due - failed.len()) as u64;
+            // The next sweep tries them again, so that it does not pass for a success.
+            for place in failed.into_iter().take(ORPHANS_MAX.saturating_sub(found.len())) {
+                found.insert(place.clone(), suspects[&place]);
+            }
+            sleep(STEP_PAUSE).await;
         }
         if removed > 0 || !found.is_empty() || unknown > 0 {
             tracing::info!(removed, found = found.len(), unknown, "orphan sweep finished");
         }
+        round.postpone(found.len());
         Ok(found)
     }
 
-    async fn remove(&self, places: Vec<ObjectPath>) -> u64 {
+    /// Returns the orphans that remain.
+    async fn remove(&self, places: Vec<ObjectPath>, round: &Round) -> Vec<ObjectPath> {
         if places.is_empty() {
-            return 0;
+            return places;
         }
         // They were orphans a sweep ago, but an older copy of the metadata may need them.
         if let Err(error) = self.claims.renew(self.interval_min).await {
             tracing::info!(%error, "failed to renew the store claim; postponing removal of orphaned objects");
-            return 0;
+            round.fail(0, error);
+            return places;
         }
         let removing = remove(&self.cell, places);
         futures::pin_mut!(removing);
-        let mut count = 0;
+        let mut failed = Vec::new();
         while let Some((place, removed)) = removing.next().await {
-            match removed {
-                Ok(()) => count += 1,
-                // The next sweep finds it again.
-                Err(error) => {
-                    tracing::info!(object = %place, %error, "failed to remove an orphaned object; will retry");
-                }
+            if let Err(error) = removed {
+                tracing::info!(object = %place, %error, "failed to remove an orphaned object; will retry");
+                round.fail(0, error);
+                failed.push(place);
             }
         }
-        count
+        failed
     }
 }
 
 #[cfg(test)]
 mod tests {
     use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+    use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
 
     use super::*;
     use millrace_server_stores::fixture::{Fixture, NODE};
@@ -170,6 +180,7 @@ mod tests {
             interval: Duration::ZERO,
             interval_min: Duration::ZERO,
             space: Space::default(),
+            suspects: Suspects::new(),
         }
     }
 
@@ -183,14 +194,17 @@ mod tests {
             ..fixture.name(SegmentOrigin::Flush, 1)
         };
         let first = fixture.put(orphan(1), "orphan").await;
-        let found = sweeps.sweep(&Suspects::new()).await.unwrap();
+        let found = sweeps.sweep(&Suspects::new(), &Round::default()).await.unwrap();
         assert_eq!(found.len(), 1);
         assert_eq!(fixture.keys().await, [named.to_string(), first]);
         let second = fixture.put(orphan(2), "orphan").await;
-        let found = sweeps.sweep(&found).await.unwrap();
+        let found = sweeps.sweep(&found, &Round::default()).await.unwrap();
         assert_eq!(fixture.keys().await, [named.to_string(), second]);
         assert_eq!(found.len(), 1);
-        assert_eq!(sweeps.sweep(&found).await.unwrap(), Suspects::new());
+        assert_eq!(
+            sweeps.sweep(&found, &Round::default()).await.unwrap(),
+            Suspects::new()
+        );
         assert_eq!(fixture.keys().await, [named.to_string()]);
     }
 
@@ -207,14 +221,32 @@ mod tests {
             ..fixture.name(SegmentOrigin::Flush, 1)
         };
         let orphan = fixture.put(orphan, "orphan").await;
-        let found = sweeps.sweep(&Suspects::new()).await.unwrap();
+        let found = sweeps.sweep(&Suspects::new(), &Round::default()).await.unwrap();
         let second_began = meta.applied_index();
         fixture.flush(1, 3).await;
-        let found = sweeps.sweep(&found).await.unwrap();
+        let found = sweeps.sweep(&found, &Round::default()).await.unwrap();
         assert!(fixture.keys().await.contains(&orphan));
         drop(first);
         let _second = sweeps.holds.hold(second_began);
-        sweeps.sweep(&found).await.unwrap();
+        sweeps.sweep(&found, &Round::default()).await.unwrap();
         assert!(!fixture.keys().await.contains(&orphan));
+    }
+
+    #[tokio::test]
+    async fn every_sweep_fails_while_an_orphan_cannot_be_deleted() {
+        let (fixture, faults) = (Fixture::new().await, Faults::new(1));
+        let named = fixture.flush(1, 1).await;
+        fixture.put(SegmentObjectId { part: 1, ..named }, "orphan").await;
+        let denied = Fault::Refuse(millrace_wal::StoreError::Denied("no deletes".into()));
+        faults.add(Rule::new(denied).op(Op::Delete).times(2));
+        let mut sweeps = sweeps(&fixture);
+        sweeps.cell.segments = std::sync::Arc::new(FaultStore::new(fixture.store.clone(), faults));
+        for expected in [(1, false), (1, true), (1, true), (0, false)] {
+            let round = Round::default();
+            sweeps.run(&round).await.unwrap();
+            let (backlog, error) = round.finish();
+            assert_eq!((backlog, error.is_some()), expected);
+        }
+        assert_eq!(fixture.keys().await, [named.to_string()]);
     }
 }

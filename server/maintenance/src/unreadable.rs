@@ -3,11 +3,14 @@
 //! A damaged object must not hold up the others, but a failed read may also be a single timeout of the store.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::hash::Hash;
 use std::time::Duration;
 
 use millrace_api::segment::SegmentObjectId;
 use tokio::time::Instant;
+
+use crate::runner::Round;
 
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
@@ -20,6 +23,8 @@ struct Failure {
     at: Instant,
     pause: Duration,
     is_left_out: bool,
+    /// The error, if this was not the first failure.
+    repeated: Option<String>,
 }
 
 impl<K: Eq + Hash> Unreadable<K> {
@@ -30,23 +35,35 @@ impl<K: Eq + Hash> Unreadable<K> {
         }
     }
 
-    pub fn failed(&mut self, object: K, at: Instant) {
+    pub fn failed(&mut self, object: K, at: Instant, error: impl Display) {
         let last = self.objects.get(&object);
         let pause = last
             .map_or(self.first_pause, |last| last.pause * 2)
             .min(PAUSE_MAX);
+        let repeated = last.map(|_| error.to_string());
         self.objects.insert(
             object,
             Failure {
                 at,
                 pause,
                 is_left_out: true,
+                repeated,
             },
         );
     }
 
     pub fn is_left_out(&self, object: K) -> bool {
         self.objects.get(&object).is_some_and(|it| it.is_left_out)
+    }
+
+    /// Leaving out an item that has failed repeatedly does not make the round a success.
+    pub fn report(&self, round: &Round) {
+        for failure in self.objects.values().filter(|it| it.is_left_out) {
+            match &failure.repeated {
+                Some(error) => round.fail(1, error),
+                None => round.postpone(1),
+            }
+        }
     }
 
     /// Ends the pauses that are over, and returns whether there were any. Forgets objects that have stopped failing.
@@ -72,7 +89,7 @@ mod tests {
         let mut unreadable = Unreadable::new(Duration::from_secs(600));
         let mut now = Instant::now();
         for seconds in [600, 1200, 2400, 3600, 3600] {
-            unreadable.failed(object, now);
+            unreadable.failed(object, now, "timeout");
             assert!(!unreadable.release(now + Duration::from_secs(seconds - 1)));
             assert!(unreadable.is_left_out(object));
             now += Duration::from_secs(seconds);
@@ -81,5 +98,21 @@ mod tests {
         }
         assert!(!unreadable.release(now + PAUSE_MAX));
         assert!(unreadable.objects.is_empty());
+    }
+
+    #[test]
+    fn rounds_fail_while_an_item_that_failed_twice_is_left_out() {
+        let (mut items, now) = (Unreadable::new(Duration::from_secs(1)), Instant::now());
+        let outcome = |items: &Unreadable<u8>| {
+            let round = Round::default();
+            items.report(&round);
+            round.finish()
+        };
+        items.failed(7, now, "timeout");
+        assert_eq!(outcome(&items), (1, None));
+        items.failed(7, now, "corrupt");
+        assert_eq!(outcome(&items), (1, Some("corrupt".into())));
+        items.release(now + PAUSE_MAX);
+        assert_eq!(outcome(&items), (0, None));
     }
 }

@@ -6,15 +6,16 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::id::NodeId;
 use millrace_metadata::query::NodeRecord;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Asked, Meta, Role, Upgrade};
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::FinalizeAfter;
-use tokio_util::sync::CancellationToken;
+use tokio::time::sleep;
 
-use super::rounds;
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks at the members, within these bounds as long as the upgrade is to wait.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -24,6 +25,35 @@ pub struct Finalizing {
     pub meta: Meta,
     pub clock: CellClock,
     pub after: FinalizeAfter,
+}
+
+/// Acts on the leader. Start it when this node is registered.
+#[async_trait]
+impl BackgroundTask for Finalizing {
+    const NAME: &'static str = "upgrade";
+
+    async fn wait(&mut self) {
+        sleep(self.after.0.unwrap_or(PAUSE_MAX).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let Some(after) = self.after.0 else { return Ok(()) };
+        if self.meta.metrics().role != Role::Leader || !self.is_open()? {
+            return Ok(());
+        }
+        let upgrade = self.meta.upgrade().await?;
+        // An operator looks after members that are too old or silent.
+        let Ok(Some(finalize)) = upgrade.finalization() else {
+            round.postpone(1);
+            return Ok(());
+        };
+        if self.is_empty()? || self.is_due(&upgrade, after)? {
+            let version = finalize.version;
+            self.meta.propose(finalize).await?;
+            tracing::info!(%version, "finalized the upgrade; nodes can no longer be downgraded to an earlier release");
+        }
+        Ok(())
+    }
 }
 
 impl Finalizing {
@@ -38,33 +68,6 @@ impl Finalizing {
         if let Err(error) = begun.await {
             tracing::info!(%error, "failed to initialize the cluster at the newest version");
         }
-    }
-
-    /// Runs until cancelled, and acts on the node that leads. Begin it when this node is registered.
-    pub async fn run(self, stop: CancellationToken) {
-        let Some(after) = self.after.0 else { return };
-        let pause = after.clamp(PAUSE_MIN, PAUSE_MAX);
-        let rounds = rounds(pause, "failed to finalize the upgrade; will retry", || {
-            self.round(after)
-        });
-        stop.run_until_cancelled(rounds).await;
-    }
-
-    async fn round(&self, after: Duration) -> Result<(), MetaError> {
-        if self.meta.metrics().role != Role::Leader || !self.is_open()? {
-            return Ok(());
-        }
-        let upgrade = self.meta.upgrade().await?;
-        // An operator looks after members that are too old or silent.
-        let Ok(Some(finalize)) = upgrade.finalization() else {
-            return Ok(());
-        };
-        if self.is_empty()? || self.is_due(&upgrade, after)? {
-            let version = finalize.version;
-            self.meta.propose(finalize).await?;
-            tracing::info!(%version, "finalized the upgrade; nodes can no longer be downgraded to an earlier release");
-        }
-        Ok(())
     }
 
     fn is_open(&self) -> Result<bool, MetaError> {
@@ -188,8 +191,8 @@ mod tests {
     #[tokio::test]
     async fn a_cell_with_basins_waits_until_its_node_has_run_for_long_enough() {
         let dir = tempfile::tempdir().unwrap();
-        let finalizing = finalizing(&dir, Some(HOUR)).await;
-        let meta = &finalizing.meta;
+        let mut finalizing = finalizing(&dir, Some(HOUR)).await;
+        let meta = finalizing.meta.clone();
         let create = CreateBasin {
             name: BasinName::new("basin-one").unwrap(),
             id: BasinId(1),
@@ -211,9 +214,10 @@ mod tests {
         };
         meta.propose(register).await.unwrap();
         finalizing.begin().await;
-        finalizing.round(HOUR).await.unwrap();
+        finalizing.run(&Round::default()).await.unwrap();
         assert_eq!(meta.version().unwrap(), Version::FIRST);
-        finalizing.round(Duration::ZERO).await.unwrap();
+        finalizing.after = FinalizeAfter(Some(Duration::ZERO));
+        finalizing.run(&Round::default()).await.unwrap();
         assert_eq!(meta.version().unwrap(), VERSION_MAX);
         meta.shutdown().await;
     }

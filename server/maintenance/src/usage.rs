@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::name::BasinName;
 use millrace_metadata::command::FoldUsage;
@@ -26,7 +27,8 @@ use millrace_server_base::metrics::Registry;
 use millrace_server_base::usage::reports::Reports;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
-use tokio_util::sync::CancellationToken;
+
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Streams that are read at a time, and basins that are folded with one command.
 const PAGE: usize = if cfg!(test) { 2 } else { 512 };
@@ -79,6 +81,29 @@ impl StoredBytes {
     }
 }
 
+/// Commits this node's usage counts.
+pub struct UsageReports {
+    pub reports: Arc<Reports>,
+    pub interval: Duration,
+}
+
+#[async_trait]
+impl BackgroundTask for UsageReports {
+    const NAME: &'static str = "usage";
+
+    async fn wait(&mut self) {
+        self.reports.gather_after(self.interval).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        if let Err(error) = self.reports.send().await {
+            tracing::info!(%error, "failed to report usage; will retry");
+            round.fail(self.reports.backlog(), error);
+        }
+        Ok(())
+    }
+}
+
 pub struct StorageUsage {
     meta: Meta,
     total: StoredBytes,
@@ -91,6 +116,29 @@ pub struct StorageUsage {
     /// Readings that the last pass added to streams that had one, less a page for each round that has waited since.
     repeated: usize,
     fold_at: u32,
+    next_round: Instant,
+}
+
+#[async_trait]
+impl BackgroundTask for StorageUsage {
+    const NAME: &'static str = "storage-usage";
+
+    async fn wait(&mut self) {
+        if let Err(error) = self.note_further_streams(self.next_round).await {
+            tracing::info!(%error, "failed to report the storage usage of streams; will retry");
+        }
+        sleep_until(self.next_round).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let (begun, was_behind) = (Instant::now(), self.noted.is_some());
+        let measured = self.measure().await;
+        self.next_round = Instant::now() + self.interval.max(begun.elapsed() * SHARE);
+        if was_behind && self.noted.is_some() && self.meta.metrics().role == Role::Leader {
+            round.postpone(self.meta.state().unnoted_streams(self.noted, STREAMS_MAX)?.len());
+        }
+        Ok(measured?)
+    }
 }
 
 impl StorageUsage {
@@ -104,29 +152,11 @@ impl StorageUsage {
             noted: None,
             repeated: 0,
             fold_at: 0,
+            next_round: Instant::now() + interval,
         }
     }
 
-    /// Runs until cancelled.
-    pub async fn run(mut self, stop: CancellationToken) {
-        let rounds = async {
-            let mut next = Instant::now() + self.interval;
-            loop {
-                sleep_until(next).await;
-                let begun = Instant::now();
-                if let Err(error) = self.round().await {
-                    tracing::warn!(%error, "failed to measure the storage usage of streams; will retry");
-                }
-                next = Instant::now() + self.interval.max(begun.elapsed() * SHARE);
-                if let Err(error) = self.note_further_streams(next).await {
-                    tracing::info!(%error, "failed to report the storage usage of streams; will retry");
-                }
-            }
-        };
-        stop.run_until_cancelled(rounds).await;
-    }
-
-    async fn round(&mut self) -> Result<(), MetaError> {
+    async fn measure(&mut self) -> Result<(), MetaError> {
         if self.meta.metrics().role != Role::Leader || !self.meta.version()?.has(Feature::Usage) {
             return Ok(());
         }
@@ -287,7 +317,7 @@ mod tests {
 
     /// One round, and all the time that the further streams need.
     async fn note_all(usage: &mut StorageUsage) {
-        usage.round().await.unwrap();
+        usage.measure().await.unwrap();
         let until = Instant::now() + Duration::from_secs(3600);
         usage.note_further_streams(until).await.unwrap();
         usage.reports.send().await.unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_metadata::error::StoreError as StateError;
-use millrace_metadata::query::View;
+use millrace_metadata::query::{LiveObjects, View};
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
 use millrace_wal::segment::Manifest;
@@ -87,13 +87,9 @@ impl Remaining<'_> {
 
 /// The live objects that have a row, and the manifests.
 fn named(view: &View<'_>) -> Result<(BTreeSet<SegmentObjectId>, Vec<SegmentObjectId>), StateError> {
-    let (mut objects, mut after) = (BTreeSet::new(), None);
-    loop {
-        let page = view.segment_objects(None, after, PAGE)?;
-        let Some(last) = page.last() else { break };
-        after = Some(last.object);
-        let live = page.iter().filter(|record| record.dead_at_ms.is_none());
-        objects.extend(live.map(|record| record.object));
+    let (mut objects, mut live) = (BTreeSet::new(), LiveObjects::new(PAGE));
+    while let Some(page) = live.next_page(*view)? {
+        objects.extend(page.iter().map(|record| record.object));
     }
     let mut manifests = Vec::new();
     loop {
@@ -127,7 +123,7 @@ mod tests {
         fixture.flush(1, 9).await;
         for key in fixture.keys().await {
             let bytes = fixture.store.get(&key, ReadRange::Full).await.unwrap().unwrap();
-            fixture.store.delete(&key).await.unwrap();
+            fixture.store.delete(&millrace_wal::unproven(&key)).await.unwrap();
             assert_eq!(
                 remaining.missing_segments().await.unwrap(),
                 [key.parse().unwrap()].into()

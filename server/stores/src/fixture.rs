@@ -289,7 +289,7 @@ impl Fixture {
     /// Gives each zone the marker that a store has once a node has used it.
     pub async fn mark(&self) {
         for (_, Zone { store, zone_gen }) in self.cell.zones() {
-            store.delete(MARKER_KEY).await.unwrap();
+            store.delete(&millrace_wal::unproven(MARKER_KEY)).await.unwrap();
             let marker = Marker { cell: CELL, zone_gen };
             assert_eq!(create_marker(&*store, &marker).await, Ok(marker));
         }

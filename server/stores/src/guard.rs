@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_api::id::ZoneGen;
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, ReadRange, StoreError, ZoneStore};
 
 /// A store of one generation. While it is shut, every call answers [`StoreError::Retry`] at once, so that the store
 /// counts as unreachable. An answer that comes after it was shut may be another store's, and does not count.
@@ -105,7 +105,7 @@ impl ZoneStore for Guard {
         self.pass(answer)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.store()?.delete(key).await
     }
 }
@@ -128,7 +128,7 @@ mod tests {
         guard.shut();
         assert!(guard.get("a", ReadRange::Full).await.is_err());
         assert!(guard.list("", None, 1).await.is_err());
-        assert!(guard.delete("a").await.is_err());
+        assert!(guard.delete(&millrace_wal::unproven("a")).await.is_err());
         assert_eq!(store.object_count(), 1);
     }
 

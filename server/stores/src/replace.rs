@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use millrace_api::config::StorageClass;
-use millrace_api::id::{ChannelId, Epoch, ZoneGen};
+use millrace_api::id::{ChannelId, ZoneGen};
 use millrace_metadata::command::{Command, RegisterZone, RelocateZone};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{EpochState, View};
@@ -183,14 +183,10 @@ pub(super) fn written_without(view: &View<'_>, wanted: &[ZoneGen]) -> Result<Vec
     let channels = view.channels()?.into_iter();
     let unsettled = channels.filter(|channel| {
         // An epoch that ends where a recovery begins has nothing that anybody needs.
-        let is_read = |epoch: Epoch, state: &EpochState| match state.seal {
-            Some(seal) if epoch == channel.checkpoint.epoch => channel.checkpoint.slot < seal.end,
-            Some(seal) => seal.end.0 > 0,
-            None => true,
-        };
-        let mut epochs = channel.epochs.iter();
-        channel.class == StorageClass::Express
-            && epochs.any(|(epoch, state)| !has_all(state) && is_read(*epoch, state))
+        let mut needed = channel
+            .expected_chunks()
+            .filter(|(_, state, slots)| state.seal.is_none() || !slots.is_empty());
+        channel.class == StorageClass::Express && needed.any(|(_, state, _)| !has_all(state))
     });
     Ok(unsettled.map(|channel| channel.channel).collect())
 }

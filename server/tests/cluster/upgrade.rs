@@ -35,7 +35,10 @@ async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_
     assert!(refused.to_string().contains("node 3"), "{refused:?}");
     let version = VERSION_MAX;
     cell.meta(0).propose(SetVersion { version }).await.unwrap();
-    eventually("it is not ready any more", async || !cell.node(OLD).ready()).await;
+    eventually("it is not ready any more", async || {
+        !cell.node(OLD).lifecycle().is_ready()
+    })
+    .await;
     eventually("others have its channels", async || {
         let channels = cell.meta(0).state().channels().unwrap();
         let is_served = |owner: NodeId| owner != NodeId(OLD as u64 + 1);
@@ -50,7 +53,7 @@ async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_
     cell.stop(OLD).await;
     cell.install(OLD, Release::default());
     cell.restart(OLD).await;
-    assert!(cell.node(OLD).ready());
+    assert!(cell.node(OLD).lifecycle().is_ready());
     for name in &names {
         assert_eq!(cell.bodies(OLD, name).await, ["before", "without it"]);
     }

@@ -18,8 +18,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
-use crate::joined;
 use crate::zone::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use crate::{DeadKey, joined};
 
 pub use gate::Gate;
 pub use rule::{Fault, Op, Rule, RuleId};
@@ -304,10 +304,11 @@ impl<S: ZoneStore + ?Sized> ZoneStore for FaultStore<S> {
         .await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
-        self.run(Op::Delete, key, |inner, plan, key| async move {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
+        let dead = key.clone();
+        self.run(Op::Delete, key, |inner, plan, _| async move {
             plan.before().await?;
-            let result = inner.delete(&key).await;
+            let result = inner.delete(&dead).await;
             plan.after(result).await
         })
         .await

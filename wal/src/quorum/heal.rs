@@ -11,6 +11,7 @@ use super::repair::Repaired;
 use super::{Wal, WalInner, ZoneState};
 use crate::format::ChunkId;
 use crate::zone::StoreError;
+use crate::{DeadKey, Proof};
 
 /// Bad copies that are remembered. Others are found again.
 const BAD_MAX: usize = 1024;
@@ -68,7 +69,13 @@ impl Wal {
             return Ok(Repaired::NoSource);
         }
         let limit = self.inner.options.create_timeout;
-        match timeout(limit, target.store.delete(&id.key())).await {
+        let delete = async {
+            target
+                .store
+                .delete(&DeadKey::new(&id.key(), Proof::Damaged)?)
+                .await
+        };
+        match timeout(limit, delete).await {
             Ok(Ok(())) => self.repair(id, zone).await,
             Ok(Err(error)) => Err(ReadError::Retry(format!("{id}: {error}"))),
             Err(_) => Err(ReadError::Retry(format!("{id}: delete request timed out"))),
@@ -178,7 +185,10 @@ mod tests {
     async fn a_zone_that_was_replaced_says_nothing_about_epochs_before() {
         let cell = cell().await;
         cell.memory[1].clear();
-        cell.memory[2].delete(&id(0).key()).await.unwrap();
+        cell.memory[2]
+            .delete(&crate::unproven(&id(0).key()))
+            .await
+            .unwrap();
         let gens = cell.wal.gens();
         let mut now = gens.clone();
         now[1] = ZoneGen(1000);

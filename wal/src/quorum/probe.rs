@@ -6,6 +6,7 @@ use futures::future::join_all;
 use super::Wal;
 use super::health::Admission;
 use crate::zone::{Payload, ZoneStore, with_timeout};
+use crate::{DeadKey, Proof};
 
 /// As large as a small chunk: a store that is almost full may still take less.
 const PROBE_BYTES: usize = 64 << 10;
@@ -51,7 +52,8 @@ impl Wal {
             Err(error) => admission.failed(&error),
         }
         // If this fails, the next attempt deletes it, or the object stays: nothing reads it.
-        let _ = with_timeout(limit, store.delete(&key)).await;
+        let delete = async { store.delete(&DeadKey::new(&key, Proof::Temporary)?).await };
+        let _ = with_timeout(limit, delete).await;
     }
 }
 

@@ -16,6 +16,7 @@ use crate::format::{
     ChunkId, DecodedChunk, Footer, FooterEntry, FooterSuffix, FormatError, Frame, decode_chunk,
 };
 use crate::zone::{ReadRange, StoreError, ZoneStore};
+use crate::{DeadKey, Proof};
 
 /// Why a read gave nothing, by remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -135,20 +136,20 @@ impl Wal {
     /// On `Err` they are gone from every zone that answers, and perhaps from others. If there are several zones, one in
     /// which a delete failed is left alone for a while, and so is one in which creates fail. So a zone holds up nobody
     /// for longer than one `create_timeout`.
-    pub async fn delete(&self, ids: &[ChunkId]) -> Result<(), StoreError> {
+    pub async fn delete(&self, ids: &[ChunkId], proof: Proof) -> Result<(), StoreError> {
         let zones = self.inner.zones.iter();
-        let deleted = join_all(zones.map(|zone| self.delete_in(zone, ids))).await;
+        let deleted = join_all(zones.map(|zone| self.delete_in(zone, ids, proof))).await;
         deleted.into_iter().collect()
     }
 
-    async fn delete_in(&self, zone: &ZoneState, ids: &[ChunkId]) -> Result<(), StoreError> {
+    async fn delete_in(&self, zone: &ZoneState, ids: &[ChunkId], proof: Proof) -> Result<(), StoreError> {
         let (options, zones) = (&self.inner.options, self.inner.zones.len());
         if zones > 1 && !zone.health.may_delete() {
             return Err(StoreError::Retry(format!("zone {} is failing", zone.number)));
         }
         let limit = options.create_timeout;
         let delete = |key: String, store: Arc<dyn ZoneStore>| async move {
-            crate::with_timeout(limit, store.delete(&key)).await
+            crate::with_timeout(limit, store.delete(&DeadKey::new(&key, proof)?)).await
         };
         let deletes: Vec<_> = ids
             .iter()

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 use crate::marker::MARKER_KEY;
+use crate::{DeadKey, Proof};
 
 /// Time for one attempt, apart from its transfer.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -158,7 +159,8 @@ impl<'a> StoreHandle<'a> {
             .await
     }
 
-    pub async fn delete(self, key: &str) -> Result<(), StoreError> {
+    pub async fn delete(self, key: &str, proof: Proof) -> Result<(), StoreError> {
+        let key = &DeadKey::new(key, proof)?;
         self.run(|store| store.delete(key)).await
     }
 

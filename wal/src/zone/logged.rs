@@ -32,6 +32,7 @@ use super::{
     Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, LogSettings, Payload, ReadRange, StoreError,
     ZoneStore, check_prefix,
 };
+use crate::{DeadKey, Proof};
 
 /// Beside the files of the store. No key is like it, so no store lists it.
 pub(super) const LOG_DIR: &str = "wal+log";
@@ -309,19 +310,19 @@ impl ZoneStore for LoggedStore {
         Ok(keys)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         if !key.starts_with(self.logged) {
             return self.files.delete(key).await;
         }
         let log = self.log()?;
-        if log.is_none() || self.kept.lock().contains(key) {
+        if log.is_none() || self.kept.lock().contains(&**key) {
             self.files.delete(key).await?;
         }
         // A move into files that was not ended leaves both.
         if let Some(log) = log {
             log.delete(key).await?;
         }
-        self.kept.lock().remove(key);
+        self.kept.lock().remove(&**key);
         Ok(())
     }
 
@@ -345,7 +346,7 @@ impl ZoneStore for LoggedStore {
                 break;
             }
         }
-        self.files.delete(SIGN).await?;
+        self.files.delete(&DeadKey::new(SIGN, Proof::Temporary)?).await?;
         let root = self.root.clone();
         let renamed = self.blocking.run(move || {
             let gone = root.join(GONE_DIR);
@@ -459,8 +460,8 @@ mod tests {
         let store = open(root.path(), files(root.path()), Use::Any, Blocking::Inline).expect("a store");
         assert_eq!(text(&*store, CHUNK).await.as_deref(), Some(&b"new"[..]));
         assert_eq!(text(&*store, OTHER).await.as_deref(), Some(&b"old"[..]));
-        store.delete(OTHER).await.expect("a delete");
-        store.delete(CHUNK).await.expect("a delete");
+        store.delete(&crate::unproven(OTHER)).await.expect("a delete");
+        store.delete(&crate::unproven(CHUNK)).await.expect("a delete");
         assert_eq!(store.list("", None, 9).await, Ok(vec!["segments/a".to_owned()]));
         assert_eq!(
             store.create(OTHER, &payload("x")).await,
@@ -549,7 +550,7 @@ mod tests {
         );
         let others = files(root.path());
         assert_eq!(text(&others, OTHER).await.as_deref(), Some(&b"x"[..]));
-        store.delete(CHUNK).await.expect("a delete");
+        store.delete(&crate::unproven(CHUNK)).await.expect("a delete");
         assert_eq!(others.list("", None, 9).await, Ok(vec![OTHER.to_owned()]));
     }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
+use crate::DeadKey;
 
 /// Holds every object in one piece. Yields to other tasks once before each operation, so that races show.
 #[derive(Default)]
@@ -90,10 +91,10 @@ impl ZoneStore for MemoryStore {
         }))
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         check_key(key)?;
         tokio::task::yield_now().await;
-        self.locked(|objects| objects.remove(key));
+        self.locked(|objects| objects.remove(&**key));
         Ok(())
     }
 }

@@ -34,6 +34,8 @@ use std::ops::Range;
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use crate::DeadKey;
+
 pub use blocking::Blocking;
 #[cfg(any(test, feature = "testing"))]
 pub use cloud::documented;
@@ -207,7 +209,7 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
     }
 
     /// Deletes an object; `Ok` also if there was none. A power loss may undo it.
-    async fn delete(&self, key: &str) -> Result<(), StoreError>;
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError>;
 
     /// Other processes use the store from now on, too: what this one has kept apart is moved to where they look. Nothing
     /// else may be under way meanwhile. May be repeated after an error.

@@ -21,6 +21,7 @@ use super::failure::{explain, is_absent, is_conflict, no_bucket};
 use super::grouped::Grouped;
 use super::upload::{Uploader, Uploads};
 use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
+use crate::DeadKey;
 
 /// How a store is used.
 #[derive(Debug, Clone)]
@@ -325,7 +326,7 @@ impl ZoneStore for ObjectStoreZone {
         Ok(smallest.into_sorted_vec())
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         check_key(key)?;
         let path = self.path(key)?;
         if self.options.grouped_deletes {

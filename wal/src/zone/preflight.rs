@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{CreateOutcome, Payload, ReadRange, StoreError, StoreHandle};
+use crate::Proof;
 
 /// Why a store must not be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +41,7 @@ pub async fn preflight(store: StoreHandle<'_>, nonce: u128) -> Result<(), Prefli
 async fn remove(store: StoreHandle<'_>, key: &str) -> Result<(), PreflightError> {
     // An unanswered attempt at a create may arrive after the delete.
     for _ in 0..3 {
-        match store.delete(key).await {
+        match store.delete(key, Proof::Temporary).await {
             Err(error @ StoreError::Denied(_)) => {
                 tracing::warn!(%error, "the store does not allow deletes, so it only grows");
                 return Ok(());
@@ -146,7 +147,7 @@ mod tests {
             self.0.list(prefix, after, limit).await
         }
 
-        async fn delete(&self, key: &str) -> Result<(), StoreError> {
+        async fn delete(&self, key: &crate::DeadKey) -> Result<(), StoreError> {
             self.0.delete(key).await
         }
     }

@@ -13,6 +13,7 @@ use url::Url;
 use super::local::explain;
 use super::logged::{LOG_DIR, Locked, SIGN, in_use, lock};
 use super::{Blocking, CreateOutcome, DiskStore, LocalStore, Payload, ReadRange, StoreError, ZoneStore};
+use crate::{DeadKey, Proof};
 
 /// A log that was set aside has this name, and a number.
 const ASIDE_DIR: &str = "wal+damaged";
@@ -87,7 +88,7 @@ impl Salvage {
         }
         let io = |error| explain(&self.root.display(), error);
         let aside = rename_log(&self.root).map_err(io)?;
-        self.files.delete(SIGN).await?;
+        self.files.delete(&DeadKey::new(SIGN, Proof::Temporary)?).await?;
         File::open(&self.root)
             .and_then(|root| root.sync_all())
             .map_err(io)?;
@@ -133,7 +134,7 @@ impl ZoneStore for Salvage {
         Ok(keys)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.files.delete(key).await
     }
 }

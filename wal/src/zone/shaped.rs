@@ -13,6 +13,7 @@ use rand_distr::{Distribution, LogNormal};
 use tokio::time::sleep;
 
 use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use crate::DeadKey;
 
 /// The standard normal distribution has 99 % of its mass below this.
 const NORMAL_P99: f64 = 2.326_347_9;
@@ -162,7 +163,7 @@ impl ZoneStore for ShapedStore {
         self.inner.list(prefix, after, limit).await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.answer_after(self.shape.get, 0).await;
         self.inner.delete(key).await
     }

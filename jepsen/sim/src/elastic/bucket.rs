@@ -8,7 +8,9 @@ use bytes::Bytes;
 use millrace_server_base::env::{Env, Stores};
 use millrace_wal::format::decode_header;
 use millrace_wal::marker::MARKER_KEY;
-use millrace_wal::{ChunkBuilder, ChunkId, CreateOutcome, Marker, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{
+    ChunkBuilder, ChunkId, CreateOutcome, DeadKey, Marker, Payload, ReadRange, StoreError, ZoneStore,
+};
 
 use crate::findings::Findings;
 
@@ -132,7 +134,7 @@ impl ZoneStore for Seen {
         Ok(keys)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         Err(self.refuse(key))
     }
 }

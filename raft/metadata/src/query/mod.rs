@@ -3,6 +3,7 @@
 mod chain;
 mod index;
 mod index_check;
+mod inventory;
 mod offers;
 mod security;
 mod segments;
@@ -23,6 +24,7 @@ use crate::version::Version;
 
 pub use self::chain::{ChainLink, ManifestNames};
 pub use self::index_check::{IndexCheck, IndexVerdict};
+pub use self::inventory::LiveObjects;
 pub use self::segments::{DeadObjectCursor, DeadObjectRecord};
 pub use crate::record::index::{Due, IndexPhase, IndexProgress, TrimmedSegment};
 pub use crate::record::segment::{

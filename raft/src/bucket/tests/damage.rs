@@ -31,7 +31,7 @@ async fn a_damaged_or_missing_object_is_named_and_the_owner_keeps_running() {
         let said = refusal(&world).await.to_string();
         assert!(said.contains(&format!("{key} has a wrong checksum")), "{said}");
 
-        world.store.delete(&key).await.unwrap();
+        world.store.delete(&millrace_wal::unproven(&key)).await.unwrap();
         // Without the manifest, the log is read from its beginning.
         let missing = if key == format::state_key(4) {
             format::log_key(2)
@@ -50,7 +50,11 @@ async fn a_lost_manifest_is_noticed_even_without_later_entries() {
     let world = World::new();
     let (owner, _) = world.found(OFTEN).await;
     create_all(&owner, 0..2).await;
-    world.store.delete(&format::state_key(4)).await.unwrap();
+    world
+        .store
+        .delete(&millrace_wal::unproven(&format::state_key(4)))
+        .await
+        .unwrap();
     assert!(refusal(&world).await.to_string().contains("is missing"));
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use millrace_wal::{CreateOutcome, MemoryStore, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, MemoryStore, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -191,7 +191,7 @@ impl ZoneStore for Link {
         self.send(Op::List, prefix, request).await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         let (store, owned) = (self.store.clone(), key.to_owned());
         self.send(Op::Delete, key, async move { store.delete(&owned).await })
             .await

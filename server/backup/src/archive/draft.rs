@@ -12,7 +12,7 @@ use millrace_metadata::state::keys::{Family, key_after};
 use millrace_metadata::state::kv::Read;
 use millrace_metadata::state::table::{Streams, Table};
 use millrace_metadata::version::Version;
-use millrace_wal::{Payload, StoreError, preflight};
+use millrace_wal::{Payload, Proof, StoreError, preflight};
 use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 
@@ -263,7 +263,7 @@ impl Draft {
         // A later backup that does not read them would count on them.
         let replaced = self.present.lock().replaced();
         for file in replaced {
-            if let Err(error) = self.archive.delete(file.to_string()).await {
+            if let Err(error) = self.archive.delete(file.to_string(), Proof::Superseded).await {
                 tracing::info!(%file, %error, "failed to delete a damaged backup file that has a new copy");
             }
         }
@@ -277,7 +277,7 @@ impl Draft {
 
     async fn remove_marker(&self) {
         let marker = Control::Started(self.id).to_string();
-        if let Err(error) = self.archive.delete(marker).await {
+        if let Err(error) = self.archive.delete(marker, Proof::Temporary).await {
             tracing::info!(backup = %self.id, %error, "failed to remove the backup's start marker; a prune will remove it");
         }
     }

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use millrace_api::segment::SegmentOrigin;
-use millrace_wal::segment::Manifest as ChainIndex;
-use millrace_wal::{ReadRange, StoreError, verify_object};
+use millrace_wal::probe::check_object;
+use millrace_wal::{ReadRange, StoreError};
 use tokio::task::coop::consume_budget;
 
 use super::{Archive, ArchiveError, REQUESTS};
@@ -184,13 +183,7 @@ fn fault(object: ObjectRef, bytes: &Bytes) -> Option<String> {
     if bytes.len() as u64 != object.len {
         return Some(format!("it does not have the expected {} bytes", object.len));
     }
-    let found = match object.id.origin {
-        SegmentOrigin::Index => ChainIndex::decode(bytes).map(|index| index.id),
-        SegmentOrigin::Flush | SegmentOrigin::Merge => verify_object(bytes).map(|footer| footer.id),
-    };
-    match found {
-        Ok(found) if found == object.id => None,
-        Ok(found) => Some(format!("its key holds a different object: {found}")),
-        Err(error) => Some(error.to_string()),
-    }
+    check_object(object.id, bytes)
+        .err()
+        .map(|damage| damage.to_string())
 }

@@ -16,7 +16,7 @@ use futures::stream::{self, StreamExt};
 use millrace_api::id::NodeId;
 use millrace_metadata::version::Version;
 use millrace_raft::group::Blocking;
-use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{Payload, Proof, ReadRange, StoreError, ZoneStore};
 
 pub use self::draft::{Draft, StoredRows};
 pub use self::error::ArchiveError;
@@ -231,8 +231,8 @@ impl Archive {
         self.store.retrying().create(key, &payload).await.map(drop)
     }
 
-    pub(super) async fn delete(&self, key: String) -> Result<(), StoreError> {
-        self.store.retrying().delete(&key).await
+    pub(super) async fn delete(&self, key: String, proof: Proof) -> Result<(), StoreError> {
+        self.store.retrying().delete(&key, proof).await
     }
 }
 

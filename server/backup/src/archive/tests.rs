@@ -10,7 +10,7 @@ use millrace_metadata::state::memory::MemoryState;
 use millrace_metadata::state::txn::Changes;
 use millrace_server_stores::fixture::{CHANNEL, batch};
 use millrace_wal::fault::{Fault, FaultStore, Faults, Gate, Op, Rule};
-use millrace_wal::{CreateOutcome, MemoryStore, SegmentObjectBuilder};
+use millrace_wal::{CreateOutcome, DeadKey, MemoryStore, SegmentObjectBuilder};
 use tokio::task::JoinHandle;
 
 use super::files::Files;
@@ -47,7 +47,7 @@ impl Target {
             .to_vec();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
-        self.store.delete(key).await.unwrap();
+        self.store.delete(&millrace_wal::unproven(key)).await.unwrap();
         self.store
             .create(key, &Payload::from(Bytes::from(bytes)))
             .await
@@ -213,7 +213,11 @@ async fn a_target_belongs_to_one_cell_and_must_begin_empty() {
             refused,
             Err(ArchiveError::OtherCell { found: CELL, .. })
         ));
-        target.store.delete("cell").await.unwrap();
+        target
+            .store
+            .delete(&millrace_wal::unproven("cell"))
+            .await
+            .unwrap();
     }
     target.backup(2, &[1]).await;
 
@@ -549,7 +553,7 @@ impl ZoneStore for Defective {
         self.0.list(prefix, after, limit).await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         match self.1 {
             Defect::NoDeletes => Err(StoreError::Denied("test".into())),
             _ => self.0.delete(key).await,
@@ -630,7 +634,7 @@ async fn a_backup_fails_if_the_target_is_emptied_under_it() {
     target.backup(1, &[1]).await;
     let draft = target.archive.begin(CELL, 2).await.unwrap();
     for key in target.keys("").await {
-        target.store.delete(&key).await.unwrap();
+        target.store.delete(&millrace_wal::unproven(&key)).await.unwrap();
     }
     assert!(matches!(finish(draft, &[1]).await, Err(ArchiveError::Vanished)));
 }

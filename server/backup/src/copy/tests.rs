@@ -52,7 +52,11 @@ impl Copying {
     }
 
     async fn lose(&self, id: SegmentObjectId) {
-        self.fixture.store.delete(&id.to_string()).await.unwrap();
+        self.fixture
+            .store
+            .delete(&millrace_wal::unproven(&id.to_string()))
+            .await
+            .unwrap();
     }
 
     fn copied(&self) -> u64 {

@@ -13,11 +13,12 @@ use millrace_metadata::state::table::{ReadTable, ZoneRows};
 use millrace_raft::offline::Draft;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_server_stores::mirror::OBJECT_BYTES;
+use millrace_wal::probe::{CopyState, check_chunk};
 use millrace_wal::{ChunkId, Frame, FrameHeader, Payload, SegmentObjectBuilder};
 
 use super::plan::{Filler, Plan, Stored};
-use super::stores::{Content, Copies, Reachable};
-use super::survey::{Batch, Source, decode};
+use super::stores::{Copies, Reachable};
+use super::survey::{Batch, Source};
 use super::{RecoverError, Setup};
 
 /// Where objects with unrecovered records are copied to. No sweep looks there.
@@ -75,7 +76,7 @@ pub async fn apply(
             Stored::Chunk(id) => (stores.of_class(plan.channels[&id.channel].class), id.key()),
             Stored::Object(id) => (stores.segments(), id.to_string()),
         };
-        if let Content::Whole(bytes) = from.first(&key, Some).await? {
+        if let CopyState::Intact(bytes) = from.first(&key, Some).await? {
             let to = format!("{UNRECOVERED}{key}");
             stores.segments().upload(&to, &Payload::from(bytes)).await?;
         }
@@ -157,7 +158,7 @@ async fn write_batches(
 async fn read_frames(copies: &Copies, id: ChunkId, wanted: Wanted) -> Result<Vec<Frame>, RecoverError> {
     let key = id.key();
     let pick = |bytes| {
-        let chunk = decode(id, bytes)?;
+        let chunk = check_chunk(id, bytes).ok()?;
         let frame = |(index, header): &(usize, FrameHeader)| {
             chunk
                 .frames
@@ -168,8 +169,10 @@ async fn read_frames(copies: &Copies, id: ChunkId, wanted: Wanted) -> Result<Vec
         wanted.iter().map(frame).collect::<Option<Vec<Frame>>>()
     };
     match copies.first(&key, pick).await? {
-        Content::Whole(frames) => Ok(frames),
-        Content::Damaged | Content::Absent => Err(RecoverError::InUse(format!("{key} has disappeared"))),
+        CopyState::Intact(frames) => Ok(frames),
+        CopyState::Damaged(_) | CopyState::Absent => {
+            Err(RecoverError::InUse(format!("{key} has disappeared")))
+        }
     }
 }
 

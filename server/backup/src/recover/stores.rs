@@ -15,8 +15,9 @@ use millrace_server_stores::disk::local::ZoneDisk;
 use millrace_server_stores::location::in_effect;
 use millrace_server_stores::source::blocking;
 use millrace_server_stores::{EXPRESS_QUORUM, class_is_there, redacted};
+use millrace_wal::probe::{self, CopyState, Damage};
 use millrace_wal::{
-    ChunkId, DiskOptions, LogSettings, Marker, Payload, ReadRange, StoreError, Use, ZoneStore, read_marker,
+    ChunkId, DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, read_marker,
 };
 
 use super::{RecoverError, Setup, ZoneReport};
@@ -66,13 +67,14 @@ impl Copies {
         &self,
         key: &str,
         decode: impl Fn(Bytes) -> Option<T>,
-    ) -> Result<Content<T>, StoreError> {
-        let mut found = Content::Absent;
+    ) -> Result<CopyState<T>, StoreError> {
+        let mut found = CopyState::Absent;
         for store in &self.stores {
-            match read(&**store, key, &decode).await? {
-                Content::Whole(whole) => return Ok(Content::Whole(whole)),
-                Content::Damaged => found = Content::Damaged,
-                Content::Absent => {}
+            let check = |bytes| decode(bytes).ok_or_else(|| Damage::Other("failed to decode it".into()));
+            match probe::read(store.retrying(), key).await?.check(check) {
+                intact @ CopyState::Intact(_) => return Ok(intact),
+                damaged @ CopyState::Damaged(_) => found = damaged,
+                CopyState::Absent => {}
             }
         }
         Ok(found)
@@ -83,25 +85,6 @@ impl Copies {
             store.retrying().upload(key, payload).await?;
         }
         Ok(())
-    }
-}
-
-pub enum Content<T> {
-    Whole(T),
-    Damaged,
-    Absent,
-}
-
-pub async fn read<T>(
-    store: &dyn ZoneStore,
-    key: &str,
-    decode: impl Fn(Bytes) -> Option<T>,
-) -> Result<Content<T>, StoreError> {
-    match store.retrying().get(key, ReadRange::Full).await {
-        Ok(Some(bytes)) => Ok(decode(bytes).map_or(Content::Damaged, Content::Whole)),
-        Ok(None) => Ok(Content::Absent),
-        Err(StoreError::Corrupt(_)) => Ok(Content::Damaged),
-        Err(error) => Err(error),
     }
 }
 

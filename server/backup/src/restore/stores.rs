@@ -21,7 +21,7 @@ use millrace_server_stores::disk::local::{TWO_LOGS_KEY, ZoneDisk};
 use millrace_server_stores::redacted;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
-    CreateOutcome, DiskOptions, LogSettings, Marker, Payload, ReadRange, StoreError, Use, ZoneStore,
+    CreateOutcome, DiskOptions, LogSettings, Marker, Payload, Proof, ReadRange, StoreError, Use, ZoneStore,
     create_marker, preflight, read_marker,
 };
 use sha2::{Digest, Sha256};
@@ -350,7 +350,7 @@ impl Opened {
     }
 
     async fn delete(&self, key: &str) -> Result<(), RestoreError> {
-        let deleted = self.store.retrying().delete(key).await;
+        let deleted = self.store.retrying().delete(key, Proof::Unfinished).await;
         deleted.map_err(|error| failed(&self.name, error))
     }
 

@@ -104,7 +104,11 @@ impl Case {
     async fn begin_prune(&self) {
         for prefix in ["backups/", "objects/"] {
             let key = self.target.keys(prefix).await.remove(0);
-            self.target.store.delete(&key).await.unwrap();
+            self.target
+                .store
+                .delete(&millrace_wal::unproven(&key))
+                .await
+                .unwrap();
         }
     }
 
@@ -311,7 +315,11 @@ async fn each_damaged_or_missing_file_is_named_before_anything_is_written_and_a_
             "{key}"
         );
         assert!(case.refusal(&case.on_store(), None).await.contains(&key), "{key}");
-        case.target.store.delete(&key).await.unwrap();
+        case.target
+            .store
+            .delete(&millrace_wal::unproven(&key))
+            .await
+            .unwrap();
         let (name, _) = key.rsplit_once('.').unwrap();
         assert!(case.refusal(&case.on_store(), None).await.contains(name), "{key}");
         assert!(!case.path("store").exists());
@@ -385,7 +393,10 @@ async fn only_the_same_restore_continues_in_a_store_and_only_until_a_node_has_us
     let mut case = Case::new().await;
     let first = case.restore(&case.on_store(), None).await.unwrap();
     let store = first.stores.store.clone().unwrap();
-    store.delete(&case.shared.to_string()).await.unwrap();
+    store
+        .delete(&millrace_wal::unproven(&case.shared.to_string()))
+        .await
+        .unwrap();
     let again = case.restore(&case.on_store(), None).await.unwrap();
     assert_eq!(
         (again.stores.cell, verified(&again).await),
@@ -400,7 +411,7 @@ async fn only_the_same_restore_continues_in_a_store_and_only_until_a_node_has_us
     let claim = "claims/0000000000000001/0000000000000001";
     store.upload(claim, &bytes::Bytes::new().into()).await.unwrap();
     assert!(case.refusal(&case.on_store(), None).await.contains(claim));
-    store.delete(claim).await.unwrap();
+    store.delete(&millrace_wal::unproven(claim)).await.unwrap();
     case.manifest = back_up(&case.cell, &case.target).await;
     assert!(
         case.refusal(&case.on_store(), None)

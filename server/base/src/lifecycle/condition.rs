@@ -146,6 +146,14 @@ pub static TASK_UNASSIGNED: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// Every round of a background task on this node has an error.
+pub static TASK_FAILING: Rule = rule(
+    "task_failing",
+    Level::ERROR,
+    5 * MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
 /// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.
 pub static UNFLUSHED: Rule = rule(
     "unflushed",
@@ -213,7 +221,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 32] = [
+pub static RULES: [&Rule; 33] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -233,6 +241,7 @@ pub static RULES: [&Rule; 32] = [
     &MEMBER_BEHIND,
     &CHANNEL_UNSERVED,
     &TASK_UNASSIGNED,
+    &TASK_FAILING,
     &UNFLUSHED,
     &DISK_LOW,
     &DISK_FULL,

@@ -15,7 +15,6 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::Usage;
 use crate::clock::CellClock;
@@ -76,29 +75,25 @@ impl Reports {
         self.clock.earlier_ms().map(minute_of)
     }
 
-    /// Reports whenever another `interval` of the clock is over, until cancelled.
-    pub async fn run(&self, interval: Duration, stop: CancellationToken) {
+    /// Waits until another `interval` of the clock is over, and queues a report of its counts.
+    pub async fn gather_after(&self, interval: Duration) {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
-        let reporting = async {
-            loop {
-                if self.clock.earlier_ms().is_none() {
-                    // Nobody has told this node the time yet.
-                    sleep(interval).await;
-                    continue;
-                }
-                let left_ms = interval_ms - self.clock.records_ms() % interval_ms;
-                sleep(Duration::from_millis(left_ms)).await;
-                // Most of it was counted in the middle.
-                self.gather(minute_of(self.clock.records_ms().saturating_sub(interval_ms / 2)));
-                if let Err(error) = self.send().await {
-                    tracing::info!(%error, "failed to report usage; will retry");
-                }
-            }
-        };
-        stop.run_until_cancelled(reporting).await;
+        while self.clock.earlier_ms().is_none() {
+            // Nobody has told this node the time yet.
+            sleep(interval).await;
+        }
+        let left_ms = interval_ms - self.clock.records_ms() % interval_ms;
+        sleep(Duration::from_millis(left_ms)).await;
+        // Most of it was counted in the middle.
+        self.gather(minute_of(self.clock.records_ms().saturating_sub(interval_ms / 2)));
     }
 
-    /// Reports the rest. To be called when nothing more is counted, and [`run`](Self::run) has ended.
+    /// The number of queued reports.
+    pub fn backlog(&self) -> usize {
+        self.waiting.lock().reports.len()
+    }
+
+    /// Reports the rest. To be called when nothing more is counted or gathered.
     pub async fn finish(&self) {
         self.gather(self.minute());
         match timeout(LAST_TIMEOUT, self.send()).await {

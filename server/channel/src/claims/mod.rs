@@ -40,7 +40,7 @@ use millrace_api::id::{Incarnation, NodeId};
 use millrace_metadata::error::StoreError as DirectoryError;
 use millrace_raft::identity::Fenced;
 use millrace_raft::store::incarnations::Incarnations;
-use millrace_wal::{Claim, Payload, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
+use millrace_wal::{Claim, Claimed, Payload, Proof, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -171,6 +171,12 @@ impl Claims {
             voters.wait(age).await;
         }
         Ok(())
+    }
+
+    /// Like [`renew`](Self::renew), and returns the proof that deleting chunks and segment objects needs.
+    pub async fn before_deleting(&self, age: Duration) -> Result<Claimed, ClaimError> {
+        self.renew(age).await?;
+        Ok(Claimed::after_renewal())
     }
 
     async fn renew_own(&self, age: Duration) -> Result<(), ClaimError> {
@@ -432,8 +438,10 @@ async fn pause(why: Option<StoreError>, stores: usize) -> Result<(), ClaimError>
 /// Deletes older claims. What remains is deleted with the next claim.
 async fn delete(stores: &[Arc<dyn ZoneStore>], seen: Vec<Seen>) {
     let older: Vec<String> = seen.into_iter().flat_map(|seen| seen.older).collect();
-    let deletes = stores
-        .iter()
-        .flat_map(|store| older.iter().map(move |key| store.delete(key)));
+    let deletes = stores.iter().flat_map(|store| {
+        older
+            .iter()
+            .map(move |key| store.once().delete(key, Proof::Superseded))
+    });
     let _ = timeout(ANSWER_TIMEOUT, join_all(deletes)).await;
 }

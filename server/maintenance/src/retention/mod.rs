@@ -1,11 +1,10 @@
-//! Retention: drops records that are trimmed or too old, and deletes streams that have expired or been empty for long
+//! Retention: drops records that are too old, and deletes streams that have expired or been empty for long
 //! enough.
 //!
 //! - A segment goes when its youngest record was appended longer ago than the retention in force allows. In a compacted
 //!   segment the trim point moves to the last age mark that is old enough; the bytes below wait for the rest, or until
 //!   less than a quarter is left.
 //! - The owner is told of the new trim point, because it answers from memory too.
-//! - Trimmed segments are dropped after `reader_grace`, so that readers that have begun can finish.
 //! - Ages are judged by [`CellClock`], never by the clock of one node alone.
 //! - A round reads only the streams that the stream index lists as due. An entry stays until its work is done, so what
 //!   fails is tried again in the next round. Until the index is complete, a round walks over all streams.
@@ -18,11 +17,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use async_trait::async_trait;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::RetentionPolicy;
 use millrace_api::id::{NodeId, StreamId};
-use millrace_api::position::SeqNum;
 use millrace_metadata::command::{DeleteEmptyStream, ForgetExpiredTokens};
 use millrace_metadata::query::{ChainLink, StreamRecord, TrimmedSegment};
 use millrace_metadata::version::Feature;
@@ -34,26 +32,19 @@ use millrace_server_base::deletions::{Cause, Deletions, StreamDeleter};
 use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
-use millrace_server_segments::manifest::{ChainError, Chains};
+use millrace_server_segments::manifest::Chains;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::sleep;
 
 use super::share::{Crew, Share, ranges};
-use super::young_trims::YoungTrims;
-use super::{rounds, tolerate_refusal};
+use super::tolerate_refusal;
+use crate::drops::{Drops, finish_all, tolerate_unread};
+use crate::runner::{BackgroundTask, Round, RoundResult};
 
-/// Time between two looks for streams whose trim point has moved.
-const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Streams that are read at a time. Those of one page are worked on together, so that their commands share a commit.
 const PAGE: usize = if cfg!(test) { 2 } else { 512 };
 /// Pause between two pages, so as not to disturb other work.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
-/// Dropping more segments of a stream than this, or a manifest, is a large job.
-const FEW_SEGMENTS: usize = 8;
-/// Large jobs that run at a time. A page of them would hold up `apply`, and so the leases.
-const LARGE_JOBS: usize = 2;
 /// Pages of mostly trimmed streams in one round. Those that the compaction declines stay listed.
 const TRIMMED_PAGES: usize = 4;
 /// Commands that remove expired tokens in one round.
@@ -76,86 +67,28 @@ pub struct Retention {
     pub trimmed: MostlyTrimmed,
     /// The last mostly trimmed segment that was looked at; the next round continues after it.
     pub trimmed_after: Mutex<Option<TrimmedSegment>>,
-    /// Time for readers that have begun to read trimmed records.
-    pub reader_grace: Duration,
+}
+
+#[async_trait]
+impl BackgroundTask for Retention {
+    const NAME: &'static str = "retention";
+
+    async fn wait(&mut self) {
+        sleep(self.interval).await;
+    }
+
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let streams_read = self.pass(round).await?;
+        round.postpone(self.untold().len());
+        tracing::trace!(streams_read, "finished a retention pass");
+        Ok(())
+    }
 }
 
 impl Retention {
-    /// Runs until cancelled; a failed round is logged and the next one tries again.
-    pub async fn run(self, stop: CancellationToken) {
-        let young = tokio::sync::Mutex::new(YoungTrims::new(self.reader_grace));
-        let trims = rounds(
-            TRIM_INTERVAL,
-            "failed to drop trimmed segments; will retry",
-            || async {
-                self.clock.remember_step().await;
-                self.drop_trimmed(&mut *young.lock().await).await
-            },
-        );
-        let passes = rounds(self.interval, "retention pass failed; will retry", || async {
-            let streams_read = self.round().await?;
-            tracing::trace!(streams_read, "finished a retention pass");
-            Ok(())
-        });
-        stop.run_until_cancelled(async { tokio::join!(trims, passes) })
-            .await;
-    }
-
-    async fn drop_trimmed(&self, young: &mut YoungTrims) -> Result<(), MetaError> {
-        let Some(share) = Share::of_task(Task::Retention, self.node, &self.meta.state())? else {
-            return Ok(());
-        };
-        let (mut after, mut all) = (None, BTreeSet::new());
-        let large = Semaphore::new(LARGE_JOBS);
-        loop {
-            let page = self.meta.state().trimmed_streams(after, PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(*last);
-            let mut jobs = Vec::new();
-            for stream in page.into_iter().filter(|stream| share.has_stream(*stream)) {
-                all.insert(stream);
-                let now = Instant::now();
-                if young.waits(stream, now) {
-                    continue;
-                }
-                let Some(record) = self.meta.state().stream_by_id(stream)? else {
-                    continue;
-                };
-                if let Some(point) = young.settled(stream, record.trim, now) {
-                    jobs.push(self.drop_below(stream, point, &large));
-                }
-            }
-            finish_all(jobs).await?;
-        }
-        young.keep(&all);
-        Ok(())
-    }
-
-    async fn drop_below(&self, stream: StreamId, point: SeqNum, large: &Semaphore) -> Result<(), MetaError> {
-        let _turn = self.turn(stream, large, |link| link.first_seq() < point).await?;
-        tolerate_unread(stream, self.chains.drop_below(stream, point).await)?;
-        Ok(())
-    }
-
-    /// Waits for a permit if dropping the stream's first links is a large job. `goes` says which are affected.
-    async fn turn<'a>(
-        &self,
-        stream: StreamId,
-        large: &'a Semaphore,
-        goes: impl Fn(&ChainLink) -> bool,
-    ) -> Result<Option<SemaphorePermit<'a>>, MetaError> {
-        let mut links = self.meta.state().chain(stream, 0, FEW_SEGMENTS + 1)?;
-        links.retain(goes);
-        if links.len() <= FEW_SEGMENTS && links.iter().all(|link| link.segment().is_some()) {
-            return Ok(None);
-        }
-        Ok(Some(
-            large.acquire().await.expect("the semaphore is never closed"),
-        ))
-    }
-
     /// Serves this node's shares of retention and of shortening. Returns how many streams it read.
-    async fn round(&self) -> Result<usize, MetaError> {
+    async fn pass(&self, round: &Round) -> Result<usize, MetaError> {
+        let drops = Drops::new(&self.meta, round);
         self.clock.remember().await;
         let untold = std::mem::take(&mut *self.untold());
         for stream in untold {
@@ -167,11 +100,11 @@ impl Retention {
         let mut read = 0;
         if self.meta.state().is_indexed()? {
             read += self.find_mostly_trimmed(&shortened).await?;
-            read += self.serve_due(&retained).await?;
+            read += self.serve_due(&retained, &drops).await?;
         } else {
             // One walk serves both, because the shares are usually the same.
             for (first, end) in ranges([retained.as_slice(), shortened.as_slice()].concat().into_iter()) {
-                read += self.walk_range(first, end, &retained, &shortened).await?;
+                read += self.walk_range(first, end, &retained, &shortened, &drops).await?;
             }
         }
         if retained.iter().copied().any(Share::is_first) {
@@ -180,12 +113,11 @@ impl Retention {
         Ok(read)
     }
 
-    async fn serve_due(&self, shares: &[Share]) -> Result<usize, MetaError> {
+    async fn serve_due(&self, shares: &[Share], drops: &Drops<'_>) -> Result<usize, MetaError> {
         // `time_for_age` is never later than this, and `look_at` decides by it.
         let Some(now_ms) = self.clock.earlier_ms().filter(|_| !shares.is_empty()) else {
             return Ok(0);
         };
-        let large = Semaphore::new(LARGE_JOBS);
         let (mut after, mut read) = (None, 0);
         loop {
             let page = self.meta.state().due_streams(now_ms, after, PAGE)?;
@@ -194,18 +126,18 @@ impl Retention {
             let mut jobs = Vec::new();
             for due in page {
                 if is_among(due.stream, shares) {
-                    jobs.push(self.serve(due.stream, &large));
+                    jobs.push(self.serve(due.stream, drops));
                 }
             }
             read += jobs.len();
             finish_all(jobs).await?;
-            tokio::time::sleep(STEP_PAUSE).await;
+            sleep(STEP_PAUSE).await;
         }
     }
 
-    async fn serve(&self, stream: StreamId, large: &Semaphore) -> Result<(), MetaError> {
+    async fn serve(&self, stream: StreamId, drops: &Drops<'_>) -> Result<(), MetaError> {
         match self.live_stream(stream)? {
-            Some(stream) => self.look_at(&stream, large).await,
+            Some(stream) => self.look_at(&stream, drops).await,
             None => Ok(()),
         }
     }
@@ -236,7 +168,7 @@ impl Retention {
                     self.note_if_mostly_trimmed(&stream);
                 }
             }
-            tokio::time::sleep(STEP_PAUSE).await;
+            sleep(STEP_PAUSE).await;
         }
         Ok(read)
     }
@@ -259,7 +191,7 @@ impl Retention {
                 break;
             }
             self.meta.propose(ForgetExpiredTokens { now_ms }).await?;
-            tokio::time::sleep(STEP_PAUSE).await;
+            sleep(STEP_PAUSE).await;
         }
         Ok(())
     }
@@ -270,8 +202,8 @@ impl Retention {
         end: Option<StreamId>,
         retained: &[Share],
         shortened: &[Share],
+        drops: &Drops<'_>,
     ) -> Result<usize, MetaError> {
-        let large = Semaphore::new(LARGE_JOBS);
         let (mut after, mut read) = (first.0.checked_sub(1).map(StreamId), 0);
         loop {
             let page = self.meta.state().streams_after(after, PAGE)?;
@@ -289,20 +221,21 @@ impl Retention {
                     self.note_if_mostly_trimmed(&stream);
                 }
                 if is_among(stream.id, retained) {
-                    self.look_at(&stream, &large).await?;
+                    self.look_at(&stream, drops).await?;
                 }
             }
-            tokio::time::sleep(STEP_PAUSE).await;
+            sleep(STEP_PAUSE).await;
         }
     }
 
-    async fn look_at(&self, stream: &StreamRecord, large: &Semaphore) -> Result<(), MetaError> {
+    async fn look_at(&self, stream: &StreamRecord, drops: &Drops<'_>) -> Result<(), MetaError> {
         if let Some(command) = self.ttls.expiry(stream)? {
             tolerate_refusal(self.deleter.delete_expired(stream, command).await)?;
             return self.tell_owner(stream.id).await;
         }
         // Dropping the last record starts the delete-on-empty timer at the earlier clock.
         if stream.config.delete_on_empty_min_age_secs > 0 && self.clock.is_disputed() {
+            drops.round.postpone(1);
             return Ok(());
         }
         if let RetentionPolicy::Age(age_secs) = stream.config.retention {
@@ -315,7 +248,7 @@ impl Retention {
                 return Ok(());
             };
             if let Some(horizon_ms) = now_ms.checked_sub(age_ms) {
-                self.expire(stream, horizon_ms, now_ms, large).await?;
+                self.expire(stream, horizon_ms, now_ms, drops).await?;
             }
         }
         let min_age_ms = stream.config.delete_on_empty_min_age_secs.saturating_mul(1000);
@@ -343,7 +276,7 @@ impl Retention {
         stream: &StreamRecord,
         horizon_ms: u64,
         now_ms: u64,
-        large: &Semaphore,
+        drops: &Drops<'_>,
     ) -> Result<(), MetaError> {
         let id = stream.id;
         // Looks from the trim point on: below it, old records may still stand in a segment with younger ones, and they
@@ -352,12 +285,12 @@ impl Retention {
         let old_part = oldest.and_then(|link| link.first_old_part(horizon_ms));
         if old_part.is_some_and(|end| end > stream.trim) {
             let is_old = |link: &ChainLink| link.first_old_part(horizon_ms).is_some();
-            let turn = self.turn(id, large, is_old).await?;
+            let turn = drops.turn(id, is_old).await?;
             let expired = self.chains.expire(id, horizon_ms, now_ms).await;
             drop(turn);
             // Some of it may be gone when the rest is not.
             self.tell_owner(id).await?;
-            if tolerate_unread(id, expired)? {
+            if tolerate_unread(id, expired, drops.round)? {
                 self.deletions.count(Cause::Retention);
             }
         }
@@ -388,22 +321,4 @@ impl Retention {
 
 fn is_among(stream: StreamId, shares: &[Share]) -> bool {
     shares.iter().any(|share| share.has_stream(stream))
-}
-
-/// Runs the jobs concurrently and returns the first error. A failure cancels no other job: one that has expired
-/// records must still tell the stream's owner.
-async fn finish_all<F: Future<Output = Result<(), MetaError>>>(jobs: Vec<F>) -> Result<(), MetaError> {
-    join_all(jobs).await.into_iter().collect()
-}
-
-/// Logs a manifest that cannot be read or a refused command, so that its stream delays no other. Returns whether the segments were dropped.
-pub fn tolerate_unread(stream: StreamId, done: Result<bool, ChainError>) -> Result<bool, MetaError> {
-    match done {
-        Ok(done) => Ok(done),
-        Err(ChainError::Meta(error)) if !matches!(error, MetaError::Refused(_)) => Err(error),
-        Err(error) => {
-            tracing::warn!(%stream, %error, "failed to drop segments that are no longer readable; will retry");
-            Ok(false)
-        }
-    }
 }

@@ -17,6 +17,7 @@ use millrace_server_stores::fixture::{Fixture, NODE, STREAM};
 use millrace_wal::ReadRange;
 
 use super::*;
+use crate::trims::Trims;
 
 struct Unaudited(Meta);
 
@@ -46,7 +47,6 @@ fn retention(fixture: &Fixture) -> Retention {
         untold: Mutex::default(),
         trimmed: MostlyTrimmed::new(0, Duration::ZERO),
         trimmed_after: Mutex::default(),
-        reader_grace: Duration::ZERO,
     }
 }
 
@@ -76,16 +76,20 @@ async fn a_round_reads_no_stream_that_is_not_due() {
         .create_streams(11..21, deleted_when_empty_for(centuries))
         .await;
     fixture.create_streams(21..31, StreamConfig::default()).await;
-    assert_eq!(retention.round().await.unwrap(), 31, "without the index");
+    assert_eq!(
+        retention.pass(&Round::default()).await.unwrap(),
+        31,
+        "without the index"
+    );
     fixture.index().await;
-    assert_eq!(retention.round().await.unwrap(), 0);
+    assert_eq!(retention.pass(&Round::default()).await.unwrap(), 0);
     let due = fixture.create_streams(31..33, deleted_when_empty_for(1)).await;
-    assert_eq!(retention.round().await.unwrap(), 2);
+    assert_eq!(retention.pass(&Round::default()).await.unwrap(), 2);
     assert!(
         due.iter()
             .all(|stream| record(&fixture, *stream).deletion.is_some())
     );
-    assert_eq!(retention.round().await.unwrap(), 0);
+    assert_eq!(retention.pass(&Round::default()).await.unwrap(), 0);
 }
 
 #[tokio::test]
@@ -104,7 +108,7 @@ async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
         if is_indexed {
             fixture.index().await;
         }
-        retention(&fixture).round().await.unwrap();
+        retention(&fixture).pass(&Round::default()).await.unwrap();
         assert!(old.iter().all(|stream| record(&fixture, *stream).trim == 1));
         assert!(
             empty
@@ -153,13 +157,13 @@ async fn a_round_deletes_expired_streams_with_or_without_the_index() {
         meta.propose(RenewStream { stream, now_ms }).await.unwrap();
         let retention = retention(&fixture);
         let deleted = || ids.map(|id| record(&fixture, id).deletion.is_some());
-        retention.round().await.unwrap();
+        retention.pass(&Round::default()).await.unwrap();
         assert_eq!(deleted(), [false, false, true, false], "a TTL needs uptime");
         retention.ttls.add_uptime(Period {
             since_ms: 0,
             until_ms: now_ms,
         });
-        retention.round().await.unwrap();
+        retention.pass(&Round::default()).await.unwrap();
         assert_eq!(deleted(), [true, false, true, false]);
     }
 }
@@ -173,7 +177,7 @@ async fn nothing_is_served_before_the_node_has_heard_the_time() {
         clock: CellClock::among_others(Env::system().ambient),
         ..retention(&fixture)
     };
-    assert_eq!(retention.round().await.unwrap(), 0);
+    assert_eq!(retention.pass(&Round::default()).await.unwrap(), 0);
     assert_eq!(record(&fixture, STREAM).trim, 0);
 }
 
@@ -191,7 +195,7 @@ async fn a_disputed_clock_does_not_start_the_delete_on_empty_timer() {
         retention
             .clock
             .hear(MedianClock::of(vec![other_ms, now_ms]).unwrap());
-        retention.round().await.unwrap();
+        retention.pass(&Round::default()).await.unwrap();
         assert_eq!(record(&fixture, streams[0]).trim, trim);
     }
 }
@@ -203,7 +207,12 @@ async fn a_node_reads_only_the_due_streams_of_its_share() {
     let config = deleted_when_empty_for(1);
     let low = fixture.create_streams(1..2, config).await;
     let high = fixture.create_streams(u128::MAX - 1..u128::MAX, config).await;
-    let read = retention(&fixture).serve_due(&[Share::part(1, 2)]).await.unwrap();
+    let round = Round::default();
+    let drops = Drops::new(&fixture.cell.meta, &round);
+    let read = retention(&fixture)
+        .serve_due(&[Share::part(1, 2)], &drops)
+        .await
+        .unwrap();
     let deleted = [low[0], high[0]].map(|stream| record(&fixture, stream).deletion.is_some());
     assert_eq!((read, deleted), (1, [false, true]));
 }
@@ -217,21 +226,23 @@ async fn a_missing_manifest_delays_no_other_stream_and_is_tried_once_in_a_round(
     let manifest = fixture.pack(0, 4).await.to_string();
     let store = &fixture.cell.segments;
     let bytes = store.get(&manifest, ReadRange::Full).await.unwrap().unwrap();
-    store.delete(&manifest).await.unwrap();
+    store.delete(&millrace_wal::unproven(&manifest)).await.unwrap();
     let later = fixture
         .create_streams(STREAM.0 + 1..STREAM.0 + 2, StreamConfig::default())
         .await;
     fixture.flush_one_record_each(&later).await;
     fixture.index().await;
     let retention = retention(&fixture);
-    assert_eq!(retention.round().await.unwrap(), 2);
+    assert_eq!(retention.pass(&Round::default()).await.unwrap(), 2);
     assert_eq!(
         [STREAM, later[0]].map(|stream| record(&fixture, stream).trim),
         [0, 1]
     );
-    assert_eq!(retention.round().await.unwrap(), 1);
+    let round = Round::default();
+    assert_eq!(retention.pass(&round).await.unwrap(), 1);
+    assert!(matches!(round.finish(), (1, Some(_))));
     fixture.put(manifest, bytes).await;
-    retention.round().await.unwrap();
+    retention.pass(&Round::default()).await.unwrap();
     assert_eq!(record(&fixture, STREAM).trim, 5);
 }
 
@@ -281,10 +292,10 @@ async fn expired_tokens_are_removed_from_version_3() {
     }
     let is_stored = |secret: u8| meta.state().access_token_like(&[secret; 32]).unwrap().is_some();
     let retention = retention(&fixture);
-    retention.round().await.unwrap();
+    retention.pass(&Round::default()).await.unwrap();
     assert_eq!([1, 2].map(is_stored), [true, true]);
     fixture.finalize().await;
-    retention.round().await.unwrap();
+    retention.pass(&Round::default()).await.unwrap();
     assert_eq!([1, 2].map(is_stored), [false, true]);
 }
 
@@ -315,7 +326,7 @@ async fn one_pass_drops_trimmed_segments_and_manifests_on_every_page() {
     }
     streams.push(STREAM);
     assert_eq!(meta.state().trimmed_streams(None, 0).unwrap(), streams);
-    let mut young = YoungTrims::new(Duration::ZERO);
-    retention(&fixture).drop_trimmed(&mut young).await.unwrap();
+    let mut trims = Trims::new(NODE, retention(&fixture).clock, fixture.chains(), Duration::ZERO);
+    trims.run(&Round::default()).await.unwrap();
     assert_eq!(meta.state().trimmed_streams(None, 0).unwrap(), []);
 }

@@ -102,14 +102,13 @@ impl<'a> Judge<'a> {
         let Some(channel) = self.channel(id.channel)? else {
             return Ok(ByKey::Said(Some(Remark::Unknown(Unknown::NoChannel))));
         };
-        let checkpoint = channel.checkpoint;
         Ok(if id.epoch > channel.epoch {
             ByKey::Said(Some(Remark::Unknown(Unknown::EpochAhead)))
         } else if channel.phase.is_retired() && planted(Bug::RetiredSealsSwept) {
             ByKey::Said(Some(Remark::Orphan(Orphan::Flushed)))
-        } else if id.epoch < checkpoint.epoch {
+        } else if id.epoch < channel.checkpoint.epoch {
             ByKey::UnlessSeal(id)
-        } else if id.epoch == checkpoint.epoch && id.slot < checkpoint.slot {
+        } else if channel.is_flushed(id.epoch, id.slot) {
             // Slots below the checkpoint are in the history, which has no seals.
             ByKey::Said(Some(Remark::Orphan(Orphan::Flushed)))
         } else {

@@ -26,7 +26,7 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::error::MetaError;
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::format::{CHUNK_HEADER_LEN, decode_header};
-use millrace_wal::{ChunkId, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{ChunkId, Proof, ReadRange, StoreError, ZoneStore};
 
 use self::judge::{ByKey, Judge};
 use self::packed::Suspects;
@@ -234,7 +234,7 @@ pub fn remove(
     stream::iter(places)
         .map(move |place| async move {
             let removed = match cell.store(place.area) {
-                Ok(store) => store.retrying().delete(&place.key).await,
+                Ok(store) => store.retrying().delete(&place.key, Proof::Orphaned).await,
                 Err(error) => Err(error),
             };
             (place, removed)

@@ -309,7 +309,7 @@ async fn nothing_is_proved_while_an_index_cannot_be_read() {
     assert_eq!(found, proven);
     assert_eq!(unknown.len(), 4, "{unknown:?}");
 
-    fixture.store.delete(&key).await.unwrap();
+    fixture.store.delete(&millrace_wal::unproven(&key)).await.unwrap();
     let (_, found, unknown) = run(&fixture, true).await;
     assert_eq!((found, unknown.len()), (proven, 0));
 

@@ -1,7 +1,5 @@
 //! Checks manifests: each is undamaged and as the metadata say, and every segment in it exists.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_metadata::command::PackChain;
@@ -9,67 +7,46 @@ use millrace_metadata::query::{ChainLink, ManifestRecord, PackedSegment};
 use millrace_server_segments::manifest;
 use millrace_server_stores::cell::ObjectPath;
 use millrace_wal::ReadRange;
+use millrace_wal::probe::check_segment;
 use millrace_wal::segment::{Run, SegmentFooter, SegmentSuffix};
 use tokio::sync::Semaphore;
 
-use super::copies::{self, Looked, Named, READ_MIB_MAX};
-use super::heal::Healed;
+use super::copies::{READ_MIB_MAX, check_all};
 use super::objects::READS;
 use super::source::{ANY_COPY, Source};
-use super::{Broken, FAULTS_MAX, Promise, VerifyError};
+use super::{Broken, FAULTS_MAX, Findings, Promise, VerifyError};
 
 /// Bytes that are first read from the end of an object.
 const FOOTER_SUFFIX: u64 = 64 << 10;
 
-/// The findings about one manifest.
-#[derive(Default)]
-pub(super) struct Seen {
-    /// The manifest, and its objects that the metadata do not name themselves.
-    pub objects: u64,
-    pub bytes: u64,
-    pub broken: Vec<Broken>,
-    pub healed: Vec<Healed>,
-}
-
-/// Checks a manifest, and the objects that only it names.
+/// Checks a manifest and the objects that only it names. Also returns how many objects those are together.
 pub(super) async fn look_at(
     source: &Source,
     record: &ManifestRecord,
     repair: bool,
-) -> Result<Seen, VerifyError> {
-    let id = record.row.object;
-    let room = Arc::new(Semaphore::new(READ_MIB_MAX as usize));
-    let named = Named {
-        id,
-        object_len: record.object_len,
-    };
-    let of = record.clone();
-    let check = move |bytes: &Bytes| manifest::decode(&of, bytes).map_err(|error| error.to_string());
-    let looked = copies::look_at(source, named, repair, &room, check, || is_named(source, record)).await?;
-    let mut seen = Seen {
-        objects: 1,
-        bytes: looked.bytes,
-        broken: looked.broken,
-        healed: vec![looked.healed],
-    };
-    let Some(index) = looked.found else {
-        return Ok(seen);
-    };
+) -> Result<(Findings, u64), VerifyError> {
+    let (id, of) = (record.row.object, record.clone());
+    let room = Semaphore::new(READ_MIB_MAX as usize);
+    let check = move |bytes: &Bytes| Ok(manifest::decode(&of, bytes)?);
+    let named = is_named(source, record);
+    let (mut all, index) = check_all(source, (id, record.object_len), repair, &room, check, named).await?;
+    let Some(index) = index else { return Ok((all, 1)) };
     if PackChain::checksum_of(&index.entries) != record.row.checksum {
         let why = "its entries do not match the checksum in the metadata";
-        seen.broken.push(Broken::new(Promise::Agreed, id, why));
-        return Ok(seen);
+        all.broken.push(Broken::new(Promise::Agreed, id, why));
+        return Ok((all, 1));
     }
-    let looks = stream::iter(index.entries).map(|entry| segment(source, record, entry, repair, room.clone()));
-    let mut looks = looks.buffer_unordered(READS);
-    while let Some(of_entry) = looks.try_next().await? {
-        seen.objects += of_entry.objects;
-        seen.bytes += of_entry.bytes;
-        let left = FAULTS_MAX.saturating_sub(seen.broken.len());
-        seen.broken.extend(of_entry.broken.into_iter().take(left));
-        seen.healed.extend(of_entry.healed);
+    let objects = 1 + index.entries.iter().filter(|entry| entry.alone).count() as u64;
+    let checks = stream::iter(index.entries).map(|entry| segment(source, record, entry, repair, &room));
+    let mut checks = checks.buffer_unordered(READS);
+    while let Some(findings) = checks.try_next().await? {
+        all.bytes += findings.bytes;
+        let left = FAULTS_MAX.saturating_sub(all.broken.len());
+        all.broken.extend(findings.broken.into_iter().take(left));
+        all.repaired += findings.repaired;
+        all.healed.extend(findings.healed);
     }
-    Ok(seen)
+    Ok((all, objects))
 }
 
 /// Checks one segment of it. Objects with rows of their own are checked as a whole in `objects`.
@@ -78,31 +55,22 @@ async fn segment(
     record: &ManifestRecord,
     entry: PackedSegment,
     repair: bool,
-    room: Arc<Semaphore>,
-) -> Result<Seen, VerifyError> {
+    room: &Semaphore,
+) -> Result<Findings, VerifyError> {
     let id = entry.row.object;
-    let looked = if entry.alone {
-        let named = Named {
-            id,
-            object_len: entry.object_len,
-        };
-        let is_named = || is_named(source, record);
-        copies::look_at(source, named, repair, &room, copies::footer(id), is_named).await?
+    let (mut seen, footer) = if entry.alone {
+        let check = move |bytes: &Bytes| check_segment(id, bytes);
+        let named = is_named(source, record);
+        check_all(source, (id, entry.object_len), repair, room, check, named).await?
     } else {
         read_footer(source, record, &entry).await?
-    };
-    let mut seen = Seen {
-        objects: u64::from(entry.alone),
-        bytes: looked.bytes,
-        broken: looked.broken,
-        healed: vec![looked.healed],
     };
     let place = entry.row.place;
     let run = Run {
         stream: record.stream,
         place,
     };
-    if looked.found.is_some_and(|footer| !footer.runs.contains(&run)) {
+    if footer.is_some_and(|footer| !footer.runs.contains(&run)) {
         let why = format!(
             "chain index {} lists records {}..{} of stream {} at offset {}, but the object does not contain them",
             record.row.object, place.first_seq, place.end_seq, record.stream, place.offset
@@ -116,12 +84,12 @@ async fn read_footer(
     source: &Source,
     record: &ManifestRecord,
     entry: &PackedSegment,
-) -> Result<Looked<SegmentFooter>, VerifyError> {
+) -> Result<(Findings, Option<SegmentFooter>), VerifyError> {
     let place = ObjectPath {
         area: ANY_COPY,
         key: entry.row.object.to_string(),
     };
-    let mut looked = Looked::default();
+    let mut findings = Findings::default();
     let mut suffix_len = FOOTER_SUFFIX;
     loop {
         let range = ReadRange::Suffix(suffix_len);
@@ -129,21 +97,21 @@ async fn read_footer(
         let Some(suffix) = suffix else {
             if is_named(source, record).await? {
                 let broken = Broken::new(Promise::Present, entry.row.object, "missing from the store");
-                looked.broken.push(broken);
+                findings.broken.push(broken);
             }
-            return Ok(looked);
+            return Ok((findings, None));
         };
         match SegmentFooter::decode(&suffix) {
-            Ok(SegmentSuffix::Whole(footer)) => looked.found = Some(footer),
+            Ok(SegmentSuffix::Whole(footer)) => return Ok((findings, Some(footer))),
             Ok(SegmentSuffix::Longer { suffix_len: whole }) => {
                 suffix_len = whole;
                 continue;
             }
-            Err(error) => looked
+            Err(error) => findings
                 .broken
                 .push(Broken::new(Promise::Whole, entry.row.object, error)),
         }
-        return Ok(looked);
+        return Ok((findings, None));
     }
 }
 

@@ -1,177 +1,134 @@
-//! Checks every copy of a segment object, and replaces bad and missing ones by good ones if asked for.
+//! Compares the copies of a chunk or segment object with its quorum, and heals them on request.
 
 use bytes::Bytes;
 use millrace_api::segment::SegmentObjectId;
-use millrace_server_stores::cell::ObjectPath;
-use millrace_wal::segment::SegmentFooter;
-use millrace_wal::{ReadRange, StoreError, verify_object};
+use millrace_server_stores::cell::{Cell, ObjectPath};
+use millrace_wal::probe::{self, CopyState, Damage, Defect};
 use tokio::sync::Semaphore;
 
-use super::heal::{Healed, Wanting, heal};
-use super::source::Source;
-use super::{Broken, Promise, VerifyError};
+use super::source::{Probed, Source};
+use super::{Broken, Findings, Promise, VerifyError};
 
 /// Memory for all objects that are read at a time. A larger object is read alone.
 pub(super) const READ_MIB_MAX: u32 = 256;
 
-/// An object as the metadata name it.
-#[derive(Clone, Copy)]
-pub(super) struct Named {
-    pub id: SegmentObjectId,
-    pub object_len: u64,
+/// The copies of one object that were probed so far.
+#[derive(Default)]
+pub(super) struct Copies {
+    pub findings: Findings,
+    pub intact: usize,
+    /// The first intact copy.
+    good: Option<Bytes>,
+    defects: Vec<(ObjectPath, Defect)>,
+    /// Findings that healing does not repair.
+    lasting: usize,
 }
 
-/// The findings about all copies of an object.
-pub(super) struct Looked<T> {
-    pub bytes: u64,
-    pub broken: Vec<Broken>,
-    pub healed: Healed,
-    /// The content of a good copy; `None` if there is none.
-    pub found: Option<T>,
-}
+impl Copies {
+    /// Returns the content of an intact copy.
+    pub fn add<T>(&mut self, place: ObjectPath, probed: Probed<T>) -> Option<T> {
+        match probed {
+            Ok(CopyState::Intact((content, bytes))) => {
+                self.intact += 1;
+                self.findings.bytes += bytes.len() as u64;
+                self.good.get_or_insert(bytes);
+                return Some(content);
+            }
+            Ok(CopyState::Absent) => self.defects.push((place, Defect::Absent)),
+            Ok(CopyState::Damaged(why)) => {
+                self.findings
+                    .broken
+                    .push(Broken::new(Promise::Whole, &place, why));
+                self.defects.push((place, Defect::Damaged));
+            }
+            Err(error) => self.add_lasting(Broken::new(Promise::Copied, place, error)),
+        }
+        None
+    }
 
-impl<T> Default for Looked<T> {
-    fn default() -> Self {
-        Self {
-            bytes: 0,
-            broken: Vec::new(),
-            healed: Healed::default(),
-            found: None,
+    pub fn add_lasting(&mut self, broken: Broken) {
+        self.lasting += 1;
+        self.findings.broken.push(broken);
+    }
+
+    /// Reports each absent copy, or one loss if the others are fewer than the quorum.
+    pub fn report_absent(&mut self, key: &str, quorum: usize) {
+        let mut absent = self
+            .defects
+            .iter()
+            .filter(|(_, defect)| *defect == Defect::Absent);
+        let broken = &mut self.findings.broken;
+        if self.intact >= quorum {
+            let why = "present in other zones; it will be copied from them automatically";
+            broken.extend(absent.map(|(place, _)| Broken::new(Promise::Copied, place, why)));
+        } else if absent.next().is_some() {
+            let why = match quorum {
+                1 => "missing from the store".to_owned(),
+                _ => format!("present in {} zones; the quorum is {quorum}", self.intact),
+            };
+            broken.push(Broken::new(Promise::Present, key, why));
+        }
+    }
+
+    /// See [`probe::heal`] for what the caller must know.
+    pub async fn heal(&mut self, cell: &Cell) {
+        let Some(good) = &self.good else { return };
+        for (place, defect) in &self.defects {
+            let heal = async {
+                let store = cell.store(place.area)?;
+                probe::heal(store.retrying(), &place.key, *defect, good.clone()).await
+            };
+            match heal.await {
+                Ok(()) => self.findings.healed.push(place.clone()),
+                Err(error) => tracing::warn!(%place, %error, "failed to repair a copy"),
+            }
+        }
+        if self.findings.healed.len() == self.defects.len() {
+            self.findings.repaired = (self.findings.broken.len() - self.lasting) as u64;
         }
     }
 }
 
-/// Reads every copy as a whole. `check` returns the content of a good one, or why it is bad. Faults count only if
-/// `is_named` still holds, in metadata that are newer than the look at the store. With `repair`, good copies replace
-/// bad and missing ones.
-pub(super) async fn look_at<T, F>(
+/// Checks every copy of a segment object of this length, and returns the content of an intact one. Faults count only if
+/// `is_named` still holds after the stores were read.
+pub(super) async fn check_all<T: Send + 'static>(
     source: &Source,
-    named: Named,
+    (id, len): (SegmentObjectId, u64),
     repair: bool,
     room: &Semaphore,
-    check: impl Fn(&Bytes) -> Result<T, String> + Clone + Send + 'static,
-    is_named: impl FnOnce() -> F,
-) -> Result<Looked<T>, VerifyError>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<bool, VerifyError>>,
-{
-    let mib = u32::try_from(named.object_len >> 20)
-        .unwrap_or(u32::MAX)
-        .saturating_add(1);
+    check: impl Fn(&Bytes) -> Result<T, Damage> + Clone + Send + 'static,
+    is_named: impl Future<Output = Result<bool, VerifyError>>,
+) -> Result<(Findings, Option<T>), VerifyError> {
     let (areas, quorum) = source.segment_copies();
-    let several = areas.len() > 1;
     // One good copy is kept in memory while the next is read.
-    let held = mib.saturating_mul(if several { 2 } else { 1 });
-    let _room = room
-        .acquire_many(held.min(READ_MIB_MAX))
-        .await
-        .expect("it is never closed");
-    let mut looked = Looked::default();
-    let (mut copies, mut silent, mut wanting) = (0, 0, Vec::new());
-    let mut good = None;
+    let mib = ((len >> 20) + 1) * areas.len().min(2) as u64;
+    let room = room.acquire_many(mib.min(READ_MIB_MAX.into()) as u32);
+    let _room = room.await.expect("it is never closed");
+    let check = move |bytes: &Bytes| check_len(bytes, len).and_then(|()| check(bytes));
+    let (mut copies, mut content) = (Copies::default(), None);
     for area in areas {
-        let place = ObjectPath {
-            area,
-            key: named.id.to_string(),
-        };
-        match copy(source, &place, named.object_len, check.clone()).await? {
-            Copy::Whole { bytes, says } => {
-                copies += 1;
-                looked.bytes += named.object_len;
-                good.get_or_insert(bytes);
-                looked.found.get_or_insert(says);
-            }
-            Copy::Absent => wanting.push(Wanting { place, bad: false }),
-            Copy::Bad(why) => {
-                looked.broken.push(Broken::new(Promise::Whole, &place, why));
-                wanting.push(Wanting { place, bad: true });
-            }
-            Copy::Silent(error) => {
-                silent += 1;
-                looked.broken.push(Broken::new(Promise::Copied, &place, error));
-            }
-        }
+        let key = id.to_string();
+        let place = ObjectPath { area, key };
+        let probed = source.probe(&place, len, check.clone()).await?;
+        content = content.or(copies.add(place, probed));
     }
-    let lacking = wanting.iter().filter(|wanting| !wanting.bad);
-    if copies >= quorum {
-        looked.broken.extend(lacking.map(|wanting| {
-            let why = "present in other zones; it will be copied from them automatically";
-            Broken::new(Promise::Copied, &wanting.place, why)
-        }));
-    } else if lacking.count() > 0 {
-        let why = if several {
-            format!("present in {copies} zones; the quorum is {quorum}")
-        } else {
-            "missing from the store".to_owned()
-        };
-        looked.broken.push(Broken::new(Promise::Present, named.id, why));
+    copies.report_absent(&id.to_string(), quorum);
+    if (!copies.defects.is_empty() || content.is_none()) && !is_named.await? {
+        return Ok((Findings::default(), None));
     }
-    if (!wanting.is_empty() || good.is_none()) && !looked.broken.is_empty() && !is_named().await? {
-        return Ok(Looked::default());
+    if let (true, Source::Cell(cell)) = (repair, source) {
+        copies.heal(cell).await;
     }
-    if let (Some(good), Source::Cell(cell)) = (good.filter(|_| repair), source) {
-        let promises = looked.broken.len() - silent;
-        looked.healed = heal(cell, wanting, promises, &good).await;
-    }
-    Ok(looked)
+    Ok((copies.findings, content))
 }
 
-/// The copy of an object in one store.
-enum Copy<T> {
-    Whole {
-        bytes: Bytes,
-        says: T,
-    },
-    Absent,
-    Bad(String),
-    /// The store does not answer, and the cell can do without it.
-    Silent(StoreError),
-}
-
-async fn copy<T: Send + 'static>(
-    source: &Source,
-    place: &ObjectPath,
-    object_len: u64,
-    check: impl Fn(&Bytes) -> Result<T, String> + Send + 'static,
-) -> Result<Copy<T>, VerifyError> {
-    // One byte more than the length, to see that the object ends there.
-    let range = ReadRange::Range(0..object_len.saturating_add(1));
-    let bytes = match source.get(place, range).await {
-        Ok(Some(bytes)) => bytes,
-        Ok(None) => return Ok(Copy::Absent),
-        Err(StoreError::Corrupt(why)) if place.area.is_one_of_several() => return Ok(Copy::Bad(why)),
-        Err(error) if place.area.is_one_of_several() => return Ok(Copy::Silent(error)),
-        Err(error) => return Err(error.into()),
+fn check_len(bytes: &Bytes, expected: u64) -> Result<(), Damage> {
+    let found = match bytes.len() as u64 {
+        len if len == expected => return Ok(()),
+        len if len > expected => "more".to_owned(),
+        len => len.to_string(),
     };
-    source
-        .run(move || {
-            let len = bytes.len() as u64;
-            if len != object_len {
-                let has = if len > object_len {
-                    "more".to_owned()
-                } else {
-                    len.to_string()
-                };
-                return Copy::Bad(format!(
-                    "size mismatch: the metadata says {object_len} bytes, but the object has {has}"
-                ));
-            }
-            match check(&bytes) {
-                Ok(says) => Copy::Whole { bytes, says },
-                Err(why) => Copy::Bad(why),
-            }
-        })
-        .await
-}
-
-/// The footer of a segment object, if the bytes are those of this object.
-pub(super) fn footer(
-    id: SegmentObjectId,
-) -> impl Fn(&Bytes) -> Result<SegmentFooter, String> + Clone + Send + 'static {
-    move |bytes| match verify_object(bytes) {
-        Ok(footer) if footer.id == id => Ok(footer),
-        Ok(footer) => Err(format!("its key holds a different object: {}", footer.id)),
-        Err(error) => Err(error.to_string()),
-    }
+    Err(Damage::Other(format!(
+        "size mismatch: the metadata says {expected} bytes, but the object has {found}"
+    )))
 }

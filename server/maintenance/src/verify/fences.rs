@@ -5,9 +5,10 @@ use millrace_api::id::{ChunkSeq, Epoch};
 use millrace_metadata::query::{EpochState, NodeRecord};
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::marker::MARKER_KEY;
+use millrace_wal::probe::CopyState;
 use millrace_wal::{ChunkId, Claim, Marker, ReadRange, StoreError, Zone, read_marker};
 
-use super::wal::{Copy, copy, unknown_zones};
+use super::wal::{probe_slot, unknown_zones};
 use super::{Broken, Promise, Report, Verify, VerifyError};
 
 impl Verify {
@@ -52,7 +53,7 @@ async fn seal(cell: &Cell, id: ChunkId, epoch: &EpochState) -> Result<Vec<Broken
     let mut copies = Vec::new();
     for area in areas {
         let place = ObjectPath { area, key: id.key() };
-        copies.push((copy(cell, &place, id).await?, place));
+        copies.push((probe_slot(cell, &place, id).await?, place));
     }
     // Read last: a store that was replaced meanwhile never had the seal.
     let wal = cell.wals.of_channel(id.channel).map_err(unknown_zones)?;
@@ -60,10 +61,10 @@ async fn seal(cell: &Cell, id: ChunkId, epoch: &EpochState) -> Result<Vec<Broken
     let (mut broken, mut open) = (Vec::new(), 0);
     for ((copy, place), _) in copies.filter(|(_, zone_gen)| epoch.gens.contains(zone_gen)) {
         match copy {
-            Copy::Seal => {}
-            Copy::Absent | Copy::Chunk(_) => open += 1,
-            Copy::Bad(why) => broken.push(Broken::new(Promise::Whole, place, why)),
-            Copy::Silent(error) => broken.push(Broken::new(Promise::Copied, place, error)),
+            Ok(CopyState::Intact((kind, _))) if kind.is_seal() => {}
+            Ok(CopyState::Absent | CopyState::Intact(_)) => open += 1,
+            Ok(CopyState::Damaged(why)) => broken.push(Broken::new(Promise::Whole, place, why)),
+            Err(error) => broken.push(Broken::new(Promise::Copied, place, error)),
         }
     }
     if open >= quorum {

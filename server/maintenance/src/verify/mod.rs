@@ -7,7 +7,7 @@
 //! - `chains`: manifests, and the objects that only they name.
 //! - `wal`: chunks from the checkpoint of each channel on.
 //! - `fences`: the seals of the epochs of these chunks, the markers of stores, the newest claim of each node.
-//! - `copies` and `heal`: where an object has several copies, all are checked, and good ones replace bad ones if asked
+//! - `copies`: where an object has several copies, all are checked, and good ones replace bad ones if asked
 //!   for.
 //!
 //! The cell may be in use meanwhile. Whatever seems to be missing is looked up again in metadata that are newer than
@@ -16,7 +16,6 @@
 mod chains;
 mod copies;
 mod fences;
-mod heal;
 mod objects;
 mod source;
 mod streams;
@@ -36,7 +35,6 @@ use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use self::heal::Healed;
 use self::source::Source;
 
 /// Time between two reports of progress.
@@ -178,6 +176,17 @@ pub async fn verify_segments(
     Ok(report.checked)
 }
 
+/// The result of checking a chunk, a segment object, or a manifest with its objects.
+#[derive(Default)]
+struct Findings {
+    /// Of intact copies.
+    bytes: u64,
+    broken: Vec<Broken>,
+    /// How many of `broken` are repaired.
+    repaired: u64,
+    healed: Vec<ObjectPath>,
+}
+
 /// Where the findings go.
 struct Report {
     out: mpsc::Sender<VerifyEvent>,
@@ -202,9 +211,10 @@ impl Report {
         Ok(())
     }
 
-    async fn healed(&mut self, healed: Healed) -> Result<(), VerifyError> {
-        self.checked.repaired += healed.promises;
-        for place in healed.places {
+    async fn add(&mut self, findings: Findings) -> Result<(), VerifyError> {
+        self.broken(findings.broken).await?;
+        self.checked.repaired += findings.repaired;
+        for place in findings.healed {
             self.say(VerifyEvent::Repaired(place)).await?;
         }
         Ok(())
@@ -226,13 +236,6 @@ impl Report {
     async fn say(&mut self, event: VerifyEvent) -> Result<(), VerifyError> {
         self.out.send(event).await.map_err(|_| VerifyError::Stopped)
     }
-}
-
-/// Longer work in memory or on metadata, away from the threads that serve requests.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, VerifyError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|_| VerifyError::Closed)
 }
 
 impl Broken {

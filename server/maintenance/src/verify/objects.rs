@@ -2,31 +2,23 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::stream::{self, Stream, TryStreamExt};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
 use millrace_metadata::error::StoreError as StateError;
-use millrace_metadata::query::{ChainLink, SegmentObjectRecord, View};
+use millrace_metadata::query::{ChainLink, LiveObjects, SegmentObjectRecord, View};
+use millrace_wal::probe::check_segment;
 use millrace_wal::segment::{Run, SegmentFooter};
 use tokio::sync::Semaphore;
 
-use super::copies::{self, Named, READ_MIB_MAX};
-use super::heal::Healed;
+use super::copies::{READ_MIB_MAX, check_all};
 use super::source::Source;
-use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, VerifyError};
+use super::{Broken, FAULTS_MAX, Findings, Phase, Progress, Promise, Report, VerifyError};
 
 /// Rows of the metadata that are read at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Objects that are read at a time.
 pub(super) const READS: usize = 8;
-
-/// The findings about one object.
-#[derive(Default)]
-struct Seen {
-    bytes: u64,
-    live_runs: u64,
-    broken: Vec<Broken>,
-    healed: Healed,
-}
 
 impl Source {
     pub(super) async fn objects(&self, repair: bool, report: &mut Report) -> Result<(), VerifyError> {
@@ -40,13 +32,12 @@ impl Source {
             live(self.clone()).map_ok(move |object| look_at(source.clone(), object, repair, room.clone()));
         let seen = looks.try_buffer_unordered(READS);
         futures::pin_mut!(seen);
-        while let Some(seen) = seen.try_next().await? {
+        while let Some((findings, live_runs)) = seen.try_next().await? {
             done += 1;
             report.checked.objects += 1;
-            report.checked.object_bytes += seen.bytes;
-            report.checked.runs += seen.live_runs;
-            report.broken(seen.broken).await?;
-            report.healed(seen.healed).await?;
+            report.checked.object_bytes += findings.bytes;
+            report.checked.runs += live_runs;
+            report.add(findings).await?;
             report.progress(Progress { phase, done, total }).await?;
         }
         Ok(())
@@ -55,15 +46,11 @@ impl Source {
     async fn count_objects(&self) -> Result<u64, VerifyError> {
         let state = self.state();
         let counted = self.run(move || {
-            let (mut count, mut after) = (0, None);
-            loop {
-                let page = state.segment_objects(None, after, PAGE)?;
-                let Some(last) = page.last() else {
-                    return Ok::<_, StateError>(count);
-                };
-                after = Some(last.object);
-                count += page.iter().filter(|object| is_live(object)).count() as u64;
+            let (mut count, mut live) = (0, LiveObjects::new(PAGE));
+            while let Some(page) = state.at_once(|view| live.next_page(view))? {
+                count += page.into_iter().filter(is_live).count() as u64;
             }
+            Ok::<_, StateError>(count)
         });
         Ok(counted.await??)
     }
@@ -71,11 +58,13 @@ impl Source {
 
 /// Objects that are live when their page is read, in order of their names.
 fn live(source: Source) -> impl Stream<Item = Result<SegmentObjectRecord, VerifyError>> {
-    let pages = stream::try_unfold((source, None), |(source, after)| async move {
-        let page = source.state().segment_objects(None, after, PAGE)?;
-        let last = page.last().map(|last| last.object);
-        Ok::<_, VerifyError>(last.map(|last| (page, (source, Some(last)))))
-    });
+    let pages = stream::try_unfold(
+        (source, LiveObjects::new(PAGE)),
+        |(source, mut live)| async move {
+            let page = source.state().at_once(|view| live.next_page(view))?;
+            Ok::<_, VerifyError>(page.map(|page| (page, (source, live))))
+        },
+    );
     pages
         .map_ok(|page| stream::iter(page.into_iter().filter(is_live).map(Ok)))
         .try_flatten()
@@ -86,33 +75,25 @@ fn is_live(object: &SegmentObjectRecord) -> bool {
     object.dead_at_ms.is_none() && object.object.origin != SegmentOrigin::Index
 }
 
+/// Also returns the number of live runs.
 async fn look_at(
     source: Source,
     record: SegmentObjectRecord,
     repair: bool,
     room: Arc<Semaphore>,
-) -> Result<Seen, VerifyError> {
+) -> Result<(Findings, u64), VerifyError> {
     let id = record.object;
-    let named = Named {
-        id,
-        object_len: record.len,
+    let check = move |bytes: &Bytes| check_segment(id, bytes);
+    let is_named = still_live(&source, id);
+    let (mut findings, footer) = check_all(&source, (id, record.len), repair, &room, check, is_named).await?;
+    let Some(footer) = footer else {
+        return Ok((findings, 0));
     };
-    let still_live = || still_live(&source, id);
-    let looked = copies::look_at(&source, named, repair, &room, copies::footer(id), still_live).await?;
-    let mut seen = Seen {
-        bytes: looked.bytes,
-        live_runs: 0,
-        broken: looked.broken,
-        healed: looked.healed,
-    };
-    if let Some(footer) = looked.found {
-        let state = source.state();
-        let compared = source.run(move || state.at_once(|view| compare(view, id, &footer)));
-        let (live_runs, broken) = compared.await??;
-        seen.live_runs = live_runs;
-        seen.broken.extend(broken);
-    }
-    Ok(seen)
+    let state = source.state();
+    let compared = source.run(move || state.at_once(|view| compare(view, id, &footer)));
+    let (live_runs, broken) = compared.await??;
+    findings.broken.extend(broken);
+    Ok((findings, live_runs))
 }
 
 /// According to metadata that are newer than the look at the store.

@@ -7,9 +7,14 @@ use millrace_raft::group::Blocking;
 use millrace_raft::reader::StateReader;
 use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
+use millrace_wal::probe::{CopyState, Damage};
 use millrace_wal::{ReadRange, StoreError, ZoneStore};
+use tokio::task::spawn_blocking;
 
-use super::{VerifyError, blocking};
+use super::VerifyError;
+
+/// A copy with its content and its bytes, or the error of a store that the cell can do without.
+pub(super) type Probed<T> = Result<CopyState<(T, Bytes)>, StoreError>;
 
 #[derive(Clone)]
 pub(super) enum Source {
@@ -56,13 +61,29 @@ impl Source {
         }
     }
 
+    /// Reads and checks a copy of at most `len` bytes.
+    pub async fn probe<T: Send + 'static>(
+        &self,
+        place: &ObjectPath,
+        len: u64,
+        check: impl FnOnce(&Bytes) -> Result<T, Damage> + Send + 'static,
+    ) -> Result<Probed<T>, VerifyError> {
+        // One byte more, to see that the object ends there.
+        let read = match self.get(place, ReadRange::Range(0..len.saturating_add(1))).await {
+            Err(error) if !place.area.is_one_of_several() => return Err(error.into()),
+            read => CopyState::of_read(read),
+        };
+        self.run(move || Ok(read?.check(|bytes| Ok((check(&bytes)?, bytes)))))
+            .await
+    }
+
     /// Runs longer work away from the threads that serve requests.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, VerifyError> {
         match self {
-            Self::Cell(_) => blocking(work).await,
+            Self::Cell(_) => spawn_blocking(work).await.map_err(|_| VerifyError::Closed),
             Self::Backup { blocking: pool, .. } => Ok(pool.run(move || Ok(work())).await?),
         }
     }

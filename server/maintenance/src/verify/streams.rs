@@ -27,13 +27,10 @@ impl Source {
             report.checked.segments += step.segments;
             report.broken(step.broken).await?;
             for index in &step.indexes {
-                let seen = chains::look_at(self, index, repair).await?;
-                report.checked.objects += seen.objects;
-                report.checked.object_bytes += seen.bytes;
-                report.broken(seen.broken).await?;
-                for healed in seen.healed {
-                    report.healed(healed).await?;
-                }
+                let (findings, objects) = chains::look_at(self, index, repair).await?;
+                report.checked.objects += objects;
+                report.checked.object_bytes += findings.bytes;
+                report.add(findings).await?;
             }
             let progress = Progress {
                 phase: Phase::Streams,

@@ -116,7 +116,7 @@ async fn an_object_that_is_missing_cut_or_longer_is_found() {
     assert_eq!(broken(&fixture).await, [(Promise::Whole, key.clone())]);
     fixture.store.overwrite(&key, [&bytes[..], b"x"].concat().into());
     assert_eq!(broken(&fixture).await, [(Promise::Whole, key.clone())]);
-    fixture.store.delete(&key).await.unwrap();
+    fixture.store.delete(&millrace_wal::unproven(&key)).await.unwrap();
     assert_eq!(broken(&fixture).await, [(Promise::Present, key)]);
 }
 
@@ -134,7 +134,11 @@ async fn an_object_under_anothers_key_is_found() {
 async fn a_dead_object_need_not_be_there() {
     let fixture = marked().await;
     let dead = fixture.flush_and_trim(3, 1).await;
-    fixture.store.delete(&dead.to_string()).await.unwrap();
+    fixture
+        .store
+        .delete(&millrace_wal::unproven(&dead.to_string()))
+        .await
+        .unwrap();
     let (checked, broken) = verify(&fixture).await;
     assert_eq!((checked.objects, broken), (0, vec![]));
 }
@@ -197,7 +201,11 @@ async fn a_chunk_that_a_replay_would_miss_is_found() {
         chunk_key(CHANNEL, 1, 4),
         chunk_key(CHANNEL, 2, 3),
     );
-    fixture.store.delete(&missing).await.unwrap();
+    fixture
+        .store
+        .delete(&millrace_wal::unproven(&missing))
+        .await
+        .unwrap();
     flip(&fixture, &damaged, 100).await;
     flip(&fixture, &listed, 30).await;
     let mut found = broken(&fixture).await;
@@ -214,7 +222,7 @@ async fn a_chunk_that_a_replay_would_miss_is_found() {
 async fn a_seal_within_the_history_is_found() {
     let fixture = whole().await;
     let key = chunk_key(CHANNEL, 1, 4);
-    fixture.store.delete(&key).await.unwrap();
+    fixture.store.delete(&millrace_wal::unproven(&key)).await.unwrap();
     fixture.seal(1, 4).await;
     assert_eq!(broken(&fixture).await, [(Promise::Agreed, key)]);
 }
@@ -225,7 +233,11 @@ async fn what_is_flushed_need_not_be_in_the_wal_nor_be_whole() {
     fixture.flush(1, 2).await;
     flip(&fixture, &chunk_key(CHANNEL, 1, 3), 30).await;
     flip(&fixture, &chunk_key(CHANNEL, 2, 1), 30).await;
-    fixture.store.delete(&chunk_key(CHANNEL, 2, 0)).await.unwrap();
+    fixture
+        .store
+        .delete(&millrace_wal::unproven(&chunk_key(CHANNEL, 2, 0)))
+        .await
+        .unwrap();
     assert_eq!(broken(&fixture).await, []);
 }
 
@@ -242,7 +254,7 @@ async fn a_chunk_is_at_a_quorum_of_zones_and_each_copy_is_whole() {
     fixture.spread(&others, 2);
     fixture.mark().await;
     let key = chunk_key(CHANNEL, 1, 3);
-    others[0].delete(&key).await.unwrap();
+    others[0].delete(&millrace_wal::unproven(&key)).await.unwrap();
     let lacks = (Promise::Copied, format!("{key} (zone 1)"));
     assert_eq!(broken(&fixture).await, [lacks], "two of three have it");
     let bytes = others[1].get(&key, ReadRange::Full).await.unwrap().unwrap();
@@ -260,7 +272,7 @@ async fn a_chunk_is_at_a_quorum_of_zones_and_each_copy_is_whole() {
     );
     assert_eq!(broken(&fixture).await, []);
     for other in &others {
-        other.delete(&key).await.unwrap();
+        other.delete(&millrace_wal::unproven(&key)).await.unwrap();
     }
     assert_eq!(broken(&fixture).await, [(Promise::Present, key)]);
     let checked = repaired(&fixture).await;
@@ -284,7 +296,11 @@ async fn a_seal_that_is_damaged_or_missing_is_found() {
         assert_eq!(broken(&fixture).await, []);
         flip(&fixture, &seal, 30).await;
         assert_eq!(broken(&fixture).await, [(Promise::Whole, seal.clone())]);
-        fixture.store.delete(&seal).await.unwrap();
+        fixture
+            .store
+            .delete(&millrace_wal::unproven(&seal))
+            .await
+            .unwrap();
         assert_eq!(broken(&fixture).await, [(Promise::Present, seal)]);
     }
 }
@@ -301,7 +317,11 @@ async fn a_marker_that_is_damaged_anothers_or_missing_is_found() {
     };
     fixture.store.overwrite(MARKER_KEY, other.encode());
     assert_eq!(broken(&fixture).await, found(Promise::Agreed));
-    fixture.store.delete(MARKER_KEY).await.unwrap();
+    fixture
+        .store
+        .delete(&millrace_wal::unproven(MARKER_KEY))
+        .await
+        .unwrap();
     assert_eq!(broken(&fixture).await, found(Promise::Present));
 }
 
@@ -461,7 +481,11 @@ async fn an_index_that_is_damaged_another_one_or_missing_is_found() {
     other.id.part += 1;
     fixture.store.overwrite(&index, other.encode());
     assert_eq!(broken(&fixture).await, [(Promise::Whole, index.clone())]);
-    fixture.store.delete(&index).await.unwrap();
+    fixture
+        .store
+        .delete(&millrace_wal::unproven(&index))
+        .await
+        .unwrap();
     assert_eq!(broken(&fixture).await, [(Promise::Present, index)]);
 }
 
@@ -478,7 +502,11 @@ async fn an_object_that_only_an_index_names_is_found_damaged_or_missing() {
         flip(&fixture, &object, 60).await;
         assert_eq!(broken(&fixture).await, [(Promise::Whole, object.clone())]);
         fixture.store.overwrite(&object, bytes.clone());
-        fixture.store.delete(&object).await.unwrap();
+        fixture
+            .store
+            .delete(&millrace_wal::unproven(&object))
+            .await
+            .unwrap();
         assert_eq!(broken(&fixture).await, [(Promise::Present, object.clone())]);
         fixture
             .store

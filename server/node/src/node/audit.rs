@@ -1,15 +1,14 @@
 //! What a start does for the audit log.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_server_maintenance::deletion::Deletion;
 use millrace_server_service::audit::{Actor, Audit, Subject, Writer};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext, NodeError};
 use crate::security::Follower;
@@ -52,7 +51,7 @@ impl Components<'_> {
     ) -> Result<(), NodeError> {
         let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.tasks);
         if let Some(log) = log {
-            wait_for_deletion(&context.meta, &log.basin, self.deletion()).await?;
+            wait_for_deletion(&context.meta, &log.basin, self.runner.run(self.deletion())).await?;
             log.writer.prepare(frontend, log.retention).await?;
             tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
         }
@@ -87,7 +86,11 @@ async fn note_root_secret(audit: &Audit) {
 }
 
 /// Waits while `basin` is being deleted. Does this node's share of that meanwhile: its background tasks have not started.
-async fn wait_for_deletion(meta: &Meta, basin: &BasinName, deletion: Deletion) -> Result<(), MetaError> {
+async fn wait_for_deletion(
+    meta: &Meta,
+    basin: &BasinName,
+    deletion: impl Future<Output = Infallible>,
+) -> Result<(), MetaError> {
     if !is_deleting(meta, basin)? {
         return Ok(());
     }
@@ -95,7 +98,7 @@ async fn wait_for_deletion(meta: &Meta, basin: &BasinName, deletion: Deletion) -
     tokio::select! {
         biased;
         deleted = deleted(meta, basin) => deleted,
-        () = deletion.run(CancellationToken::new()) => Ok(()),
+        never = deletion => match never {},
     }
 }
 

@@ -15,6 +15,7 @@ use millrace_server_base::traces::Tracer;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::peer::channels::Channels;
+use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_service::audit::Audit;
 use millrace_server_service::operations::{Frontend, ServiceParts};
 use millrace_server_service::traffic::Traffic;
@@ -55,6 +56,7 @@ pub(super) struct Components<'a> {
     pub tracer: Tracer,
     pub usage: Usage,
     pub backups: Backups,
+    pub runner: TaskRunner,
 }
 
 impl<'a> Components<'a> {
@@ -116,6 +118,7 @@ impl<'a> Components<'a> {
             tracer,
             usage,
             backups,
+            runner: TaskRunner::new(env.clone(), context.stop.tasks.clone()),
         })
     }
 }

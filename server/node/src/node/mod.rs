@@ -358,8 +358,7 @@ impl Node {
         http.switch_to(routes.public, Some(routes.shortcut));
 
         // Background work.
-        tasks.spawn(collector.run(stop.tasks.clone()));
-        let usage = node.start_upkeep(metered, backup_orders, &mut tasks);
+        let usage = node.start_upkeep(metered, collector, backup_orders, &mut tasks);
 
         context.lifecycle.set_ready();
         let store = config

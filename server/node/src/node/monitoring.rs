@@ -33,6 +33,7 @@ impl Components<'_> {
         let (context, frontend) = (self.context, &self.frontend);
         let mut registry = Registry::default();
         metrics::register(context, &mut registry);
+        self.runner.register(&mut registry);
         metered.stored.register(&mut registry);
         metered.indexing.register(&mut registry);
         context.channels.register(&mut registry);
@@ -78,6 +79,7 @@ impl Components<'_> {
             space: context.space.clone(),
             limits: frontend.limits().clone(),
             backups: self.backups.clone(),
+            tasks: self.runner.clone(),
         };
         Watch::new(watched, context.certificates.clone(), &context.config)
     }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use millrace_server_backup::{Orders, Runner};
 use millrace_server_base::usage::reports::{INTERVAL_MAX, Reports};
+use millrace_server_channel::gc::GarbageCollector;
+use millrace_server_maintenance::chunks::FlushedChunks;
 use millrace_server_maintenance::compaction::Compaction;
 use millrace_server_maintenance::deletion::Deletion;
 use millrace_server_maintenance::index::Indexing;
@@ -14,15 +16,15 @@ use millrace_server_maintenance::repair::Repair;
 use millrace_server_maintenance::retention::Retention;
 use millrace_server_maintenance::segment_repair::SegmentRepair;
 use millrace_server_maintenance::sweeps::Sweeps;
+use millrace_server_maintenance::trims::Trims;
 use millrace_server_maintenance::upgrade::Finalizing;
-use millrace_server_maintenance::usage::{StorageUsage, StoredBytes};
+use millrace_server_maintenance::usage::{StorageUsage, StoredBytes, UsageReports};
 use millrace_server_segments::compactor::Compactor;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::Chains;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext};
 
@@ -59,15 +61,17 @@ impl Components<'_> {
     pub fn start_upkeep(
         &self,
         metered: MeteredTasks,
+        collector: GarbageCollector,
         backups: Orders,
         tasks: &mut JoinSet<()>,
     ) -> Arc<Reports> {
-        let stop = &self.context.stop.tasks;
-        self.keep_streams_short(tasks, stop);
-        self.delete(tasks, stop);
-        self.repair_zones(tasks, stop);
-        tasks.spawn(finalizing(self.context).run(stop.clone()));
-        tasks.spawn(metered.indexing.run(stop.clone()));
+        let zones = self.stores.express.clone();
+        self.runner.spawn(tasks, FlushedChunks { collector, zones });
+        self.keep_streams_short(tasks);
+        self.delete(tasks);
+        self.repair_zones(tasks);
+        self.runner.spawn(tasks, finalizing(self.context));
+        self.runner.spawn(tasks, metered.indexing);
         self.back_up(backups, tasks);
         self.report_usage(metered.stored, tasks)
     }
@@ -104,18 +108,21 @@ impl Components<'_> {
     /// Reports usage each minute, or at the housekeeping interval if that is shorter.
     fn report_usage(&self, total: StoredBytes, tasks: &mut JoinSet<()>) -> Arc<Reports> {
         let NodeContext { node, env, meta, .. } = self.context;
-        let (clock, stop) = (self.context.clock.clone(), &self.context.stop.tasks);
+        let clock = self.context.clock.clone();
         let interval = self.context.config.housekeeping_interval.min(INTERVAL_MAX);
         let reports = Arc::new(Reports::new(*node, env, meta.clone(), clock, self.usage.clone()));
         let stored = StorageUsage::new(meta.clone(), reports.clone(), total, interval);
-        tasks.spawn(stored.run(stop.clone()));
-        let (reporting, stop) = (reports.clone(), stop.clone());
-        tasks.spawn(async move { reporting.run(interval, stop).await });
+        self.runner.spawn(tasks, stored);
+        let reporting = UsageReports {
+            reports: reports.clone(),
+            interval,
+        };
+        self.runner.spawn(tasks, reporting);
         reports
     }
 
     /// Retention, compaction, manifests.
-    fn keep_streams_short(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    fn keep_streams_short(&self, tasks: &mut JoinSet<()>) {
         let (context, config, channels) = (self.context, &self.context.config, &self.context.channels);
         let interval = config.housekeeping_interval;
         let small_bytes = config.small_object_bytes();
@@ -133,9 +140,15 @@ impl Components<'_> {
             untold: Mutex::default(),
             trimmed: trimmed.clone(),
             trimmed_after: Mutex::default(),
-            reader_grace: config.trims.readers,
         };
-        tasks.spawn(retention.run(stop.clone()));
+        self.runner.spawn(tasks, retention);
+        let trims = Trims::new(
+            context.node,
+            context.clock.clone(),
+            self.chains(),
+            config.trims.readers,
+        );
+        self.runner.spawn(tasks, trims);
         let compactor = Compactor {
             env: context.env.clone(),
             meta: context.meta.clone(),
@@ -144,7 +157,7 @@ impl Components<'_> {
             small_bytes,
         };
         let compaction = Compaction::new(channels.clone(), compactor, trimmed, interval);
-        tasks.spawn(compaction.run(stop.clone()));
+        self.runner.spawn(tasks, compaction);
         let chains = self.chains();
         let packing = Packing::new(
             context.node,
@@ -153,13 +166,13 @@ impl Components<'_> {
             config.chain_rows,
             interval,
         );
-        tasks.spawn(packing.run(stop.clone()));
+        self.runner.spawn(tasks, packing);
     }
 
     /// Streams that were deleted, objects that hold nothing any more, and what nobody names.
-    fn delete(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    fn delete(&self, tasks: &mut JoinSet<()>) {
         let (context, config) = (self.context, &self.context.config);
-        tasks.spawn(self.deletion().run(stop.clone()));
+        self.runner.spawn(tasks, self.deletion());
         let dead_objects = DeadObjects {
             node: context.node,
             env: context.env.clone(),
@@ -168,9 +181,9 @@ impl Components<'_> {
             claims: self.storage.claims.clone(),
             holds: context.holds.clone(),
             grace: config.trims.readers,
-            applied: context.in_cluster.then(Mutex::default),
+            applied: context.in_cluster.then(Default::default),
         };
-        tasks.spawn(dead_objects.run(stop.clone()));
+        self.runner.spawn(tasks, dead_objects);
         let sweeps = Sweeps {
             node: context.node,
             cell: self.cell(),
@@ -179,14 +192,15 @@ impl Components<'_> {
             interval: self.sweep_interval(),
             interval_min: config.trims.readers.max(SWEEP_INTERVAL_MIN),
             space: context.space.clone(),
+            suspects: Default::default(),
         };
         if !context.role.is_transient() {
-            tasks.spawn(sweeps.run(stop.clone()));
+            self.runner.spawn(tasks, sweeps);
         }
     }
 
     /// Gives Express zones what they lack.
-    fn repair_zones(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    fn repair_zones(&self, tasks: &mut JoinSet<()>) {
         let Some(zones) = &self.stores.express else {
             return;
         };
@@ -198,8 +212,9 @@ impl Components<'_> {
                 zones: zones.clone(),
                 mirror: mirror.clone(),
                 full_interval: self.sweep_interval(),
+                progress: Default::default(),
             };
-            tasks.spawn(repair.run(stop.clone()));
+            self.runner.spawn(tasks, repair);
         }
         let repair = Repair {
             meta: self.context.meta.clone(),
@@ -207,8 +222,9 @@ impl Components<'_> {
             channels: self.context.channels.clone(),
             zones: zones.clone(),
             full_interval: self.sweep_interval(),
+            progress: Default::default(),
         };
-        tasks.spawn(repair.run(stop.clone()));
+        self.runner.spawn(tasks, repair);
     }
 
     fn sweep_interval(&self) -> Duration {

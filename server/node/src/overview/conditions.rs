@@ -111,6 +111,9 @@ fn remedy(name: &str) -> &'static str {
         "channel_unserved" => {
             "A takeover takes a few seconds. If it lasts, check the nodes' logs for store errors."
         }
+        "task_failing" => {
+            "Check the store's permissions, and look for damaged objects with `millrace storage verify`."
+        }
         "task_unassigned" => "Add the task to the `tasks` setting of a running node.",
         "unflushed" => "Look for a slow store, an unreadable chunk or a missing leader.",
         "disk_low" | "disk_full" | "disk_reserve_reached" => "Free disk space or grow the volume.",

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_wal::fault::{FaultStore, Faults};
-use millrace_wal::{CreateOutcome, MemoryStore, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, MemoryStore, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::Mutex;
 
 use super::PAGE_BYTES;
@@ -92,7 +92,7 @@ impl ZoneStore for TestStore {
         self.inner.list(prefix, after, limit).await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.inner.delete(key).await
     }
 }

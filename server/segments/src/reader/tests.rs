@@ -440,7 +440,11 @@ async fn an_object_that_is_gone_ends_the_read_behind_what_comes_before_it() {
     segments.write(100, [1000, 1000]).await;
     let gone = segments.write(100, [1000]).await.object;
     segments.write(100, [1000]).await;
-    segments.store.delete(&gone.to_string()).await.unwrap();
+    segments
+        .store
+        .delete(&millrace_wal::unproven(&gone.to_string()))
+        .await
+        .unwrap();
     let mut frames = segments.frames(Seek::SeqNum(0));
     let first = frames.next().await.unwrap().unwrap();
     assert_eq!(first.last().unwrap().header.end_seq(), 4);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use millrace_server_base::env::Env;
 use millrace_server_stores::redacted;
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, preflight};
+use millrace_wal::{CreateOutcome, Payload, Proof, ReadRange, StoreError, ZoneStore, preflight};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -60,7 +60,12 @@ pub async fn run(url: &str, as_json: bool, env: &Env) -> anyhow::Result<bool> {
         .await
         .err()
         .map(|error| format!("{error:#}"));
-    let deletes = try_join_all(check.keys.iter().map(|key| check.store.retrying().delete(key)));
+    let deletes = try_join_all(
+        check
+            .keys
+            .iter()
+            .map(|key| check.store.retrying().delete(key, Proof::Temporary)),
+    );
     let deleted = until_interrupted(async { Ok(deletes.await?) }, "delete them by hand").await;
     let mut warnings = Vec::from_iter(deleted.err().map(|error| {
         format!("failed to delete the objects under probe/; without deletes a store only grows: {error}")

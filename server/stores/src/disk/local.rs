@@ -17,7 +17,9 @@ use bytes::Bytes;
 use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_server_base::space::Space;
 use millrace_wal::marker::MARKER_KEY;
-use millrace_wal::{CreateOutcome, DiskOptions, DiskStore, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{
+    CreateOutcome, DeadKey, DiskOptions, DiskStore, Payload, ReadRange, StoreError, ZoneStore,
+};
 
 /// The directory of the log of segments.
 const SEGMENTS_DIR: &str = "segments";
@@ -166,9 +168,9 @@ impl ZoneStore for ZoneDisk {
         Ok(keys)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.log(key).delete(key).await?;
-        if key == MARKER_KEY {
+        if &**key == MARKER_KEY {
             self.segments.delete(key).await?;
         }
         Ok(())
@@ -339,7 +341,11 @@ mod tests {
         }
         let disk = full();
         for chunk in &chunks {
-            assert_eq!(disk.delete(chunk).await, Ok(()), "deletions need no room");
+            assert_eq!(
+                disk.delete(&millrace_wal::unproven(chunk)).await,
+                Ok(()),
+                "deletions need no room"
+            );
         }
         let created = disk.create(SEGMENT, &segment).await;
         assert_eq!(created, Ok(CreateOutcome::Created));

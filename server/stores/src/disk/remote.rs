@@ -11,7 +11,7 @@ use millrace_raft::grpc::Channel;
 use millrace_server_base::rpc::framing::framed;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_wal::zone::{DISK_OBJECT_BYTES_MAX, check_key, check_prefix};
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, with_timeout};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, ReadRange, StoreError, ZoneStore, with_timeout};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -223,11 +223,11 @@ impl ZoneStore for RemoteDisk {
         Ok(keys)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         check_key(key)?;
         let request = pb::DeleteRequest {
             zone_gen: self.zone_gen(),
-            key: key.into(),
+            key: key.to_string(),
         };
         let answers = call(self.channel(Kind::Others)?, DELETE, vec![framed(&request)]).await?;
         only::<pb::DeleteResponse>(answers).await.map(drop)

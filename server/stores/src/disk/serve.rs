@@ -19,7 +19,7 @@ use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::messages::Messages;
 use millrace_server_base::rpc::output::Broken;
 use millrace_server_base::rpc::reply::{self, Refusal};
-use millrace_wal::{CreateOutcome, Payload, ReadRange, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, Proof, ReadRange, ZoneStore};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -224,6 +224,7 @@ async fn list(State(service): State<ZoneService>, request: Request) -> Result<Re
 async fn delete(State(service): State<ZoneService>, request: Request) -> Result<Response, Refusal> {
     let request: pb::DeleteRequest = Incoming::new(request, REQUEST_LEN_MAX)?.only().await?;
     let disk = service.disk(&request.zone_gen)?;
-    disk.store.delete(&request.key).await.map_err(status)?;
+    let key = DeadKey::new(&request.key, Proof::Forwarded).map_err(status)?;
+    disk.store.delete(&key).await.map_err(status)?;
     Ok(reply::message(&pb::DeleteResponse {}))
 }

@@ -26,7 +26,7 @@ use futures::stream::FuturesUnordered;
 use millrace_api::config::StorageClass;
 use millrace_server_base::config::EXPRESS_ZONES;
 use millrace_server_channel::wals::Wals;
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -364,7 +364,7 @@ impl ZoneStore for MirroredStore {
     }
 
     /// `Ok` if a quorum does not have the object any more.
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         let zones = self.now()?;
         let all = 0..zones.stores.len();
         let mut asked: Vec<_> = all.clone().filter(|at| !self.zones[*at].is_failing()).collect();

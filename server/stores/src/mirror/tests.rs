@@ -94,12 +94,15 @@ async fn a_zone_that_failed_lately_is_not_waited_for() {
     cell.upload("x").await.unwrap();
     let began = Instant::now();
     cell.upload("x").await.unwrap();
-    cell.mirror.delete(KEY).await.unwrap();
+    cell.mirror.delete(&millrace_wal::unproven(KEY)).await.unwrap();
     assert_eq!(began.elapsed(), Duration::ZERO);
     tokio::time::sleep(PASSED_OVER).await;
-    cell.mirror.delete(KEY).await.expect("two are enough");
+    cell.mirror
+        .delete(&millrace_wal::unproven(KEY))
+        .await
+        .expect("two are enough");
     let began = Instant::now();
-    cell.mirror.delete(KEY).await.unwrap();
+    cell.mirror.delete(&millrace_wal::unproven(KEY)).await.unwrap();
     assert_eq!(began.elapsed(), Duration::ZERO);
     tokio::time::sleep(PASSED_OVER).await;
     cell.faults[0].heal();
@@ -157,11 +160,17 @@ async fn deletions_and_listings_do_without_one_zone_and_not_without_two() {
     let list = async |limit| cell.mirror.list("segments/", None, limit).await;
     assert_eq!(list(9).await.unwrap(), [KEY, "segments/b"]);
     assert_eq!(list(1).await.unwrap(), [KEY]);
-    assert_eq!(cell.mirror.delete(KEY).await, Ok(()));
+    assert_eq!(cell.mirror.delete(&millrace_wal::unproven(KEY)).await, Ok(()));
     assert_eq!(cell.holders().await, [2], "what a sweep finds later");
     cell.faults[1].cut(Cut::Refusing);
     assert!(list(9).await.unwrap_err().retryable());
-    assert!(cell.mirror.delete(KEY).await.unwrap_err().retryable());
+    assert!(
+        cell.mirror
+            .delete(&millrace_wal::unproven(KEY))
+            .await
+            .unwrap_err()
+            .retryable()
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::MetadataMode;
 use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
-use millrace_wal::{MemoryStore, ReadRange, ZoneStore};
+use millrace_wal::{MemoryStore, ReadRange, StoreError, ZoneStore};
 
 use crate::cell::{Running, eventually, settings, stream, with_store};
 
@@ -119,7 +119,7 @@ async fn a_store_without_its_marker_is_reported_but_an_outage_is_not() {
     assert!(!is_lost_later().await);
     faults.heal();
     let marker = store.get("zone", ReadRange::Full).await.unwrap().unwrap();
-    store.delete("zone").await.unwrap();
+    store.delete(&millrace_wal::unproven("zone")).await.unwrap();
     assert!(is_lost_later().await);
     store.overwrite("zone", marker);
     assert!(!is_lost_later().await);
@@ -177,5 +177,32 @@ async fn strict_linger_bounds_the_chunks_of_a_light_load() {
     }))
     .await;
     assert_eq!(chunks().await - before, 6);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_denies_deletes_shows_in_the_task_metrics_and_as_a_condition() {
+    let faults = Faults::new(7);
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = Running::in_memory(env, |settings| {
+        settings.flush_interval = Some(Duration::from_secs(1));
+        settings.reader_grace = Some(Duration::from_secs(1));
+    })
+    .await;
+    node.create(&stream("s")).await.unwrap();
+    faults.add(Rule::new(Fault::Refuse(StoreError::Denied("no deletes".into()))).op(Op::Delete));
+    append(&node, "flushed").await.unwrap();
+    let metric = async |name: &str, task: &str| {
+        let name = format!("millrace_task_{name}{{task=\"{task}\"}}");
+        node.metric(&name).await.expect(&name)
+    };
+    eventually("the task is failing", async || node.has_condition("task_failing")).await;
+    assert!(metric("backlog", "chunk-gc").await > 0);
+    assert!(metric("failures_total", "chunk-gc").await > 1);
+    assert_eq!(metric("failures_total", "deletion").await, 0);
+    assert!(metric("last_success_timestamp_seconds", "deletion").await > 0);
+    faults.heal();
+    eventually("it recovers", async || !node.has_condition("task_failing")).await;
+    assert_eq!(metric("backlog", "chunk-gc").await, 0);
     node.stop().await;
 }

@@ -317,7 +317,7 @@ async fn indexes_and_what_only_they_name_are_copied_to_a_zone_that_lacks_them() 
         near.overwrite(&key, Bytes::from(bad));
     }
     for key in zones.segments(2).await {
-        other.delete(&key).await.unwrap();
+        other.delete(&millrace_wal::unproven(&key)).await.unwrap();
     }
     let node = zones.start(packing).await;
     zones.flushed(&[1, 2, 3]).await;

@@ -87,7 +87,7 @@ async fn recover_from_the_first_node(release: &Release) {
         accept_loss: false,
     };
     express.relocate(&relocation).await.unwrap();
-    let is_settled = async || is_replaced(&express, 2).await.is_ok_and(|settled| settled);
+    let is_settled = async || is_replaced(express, 2).await.is_ok_and(|settled| settled);
     eventually("the zone has moved", is_settled).await;
     // The third node had stopped, so the first one's disk had every unflushed Express record.
     kept.assert_shown_by(&node.url).await;

@@ -288,7 +288,7 @@ async fn a_conflict_with_nothing_there_is_created_again() {
         ) -> Result<Vec<String>, crate::StoreError> {
             self.0.list(prefix, after, limit).await
         }
-        async fn delete(&self, key: &str) -> Result<(), crate::StoreError> {
+        async fn delete(&self, key: &crate::DeadKey) -> Result<(), crate::StoreError> {
             self.0.delete(key).await
         }
     }
@@ -568,14 +568,19 @@ async fn a_silent_zone_holds_up_a_delete_from_the_others_once_and_then_not_at_al
     sleep(Duration::from_secs(1)).await;
     cell.faults[2].cut(Cut::Silent);
     let begun = Instant::now();
-    assert!(cell.wal.delete(&ids).await.is_err());
+    assert!(cell.wal.delete(&ids, crate::Proof::Orphaned).await.is_err());
     assert!(begun.elapsed() <= WalOptions::default().create_timeout);
     for id in ids {
         assert_eq!(cell.holds(id).await, 1, "{id} is in the silent zone alone");
     }
     let delete_at_once = async |slot| {
         let begun = Instant::now();
-        assert!(cell.wal.delete(&[id(slot)]).await.is_err());
+        assert!(
+            cell.wal
+                .delete(&[id(slot)], crate::Proof::Orphaned)
+                .await
+                .is_err()
+        );
         assert_eq!((begun.elapsed(), cell.holds(id(slot)).await), (Duration::ZERO, 0));
     };
     write(40..60).await;
@@ -586,7 +591,7 @@ async fn a_silent_zone_holds_up_a_delete_from_the_others_once_and_then_not_at_al
     cell.faults[2].heal();
     write(60..61).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(cell.wal.delete(&[id(60)]).await, Ok(()));
+    assert_eq!(cell.wal.delete(&[id(60)], crate::Proof::Orphaned).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -602,7 +607,10 @@ async fn reads_and_seals_can_run_in_tasks_of_their_own() {
     let zones = cell.wal.epoch_zones(id(0), &gens).unwrap();
     let outcome = send(zones.seal(id(0), Epoch(4), Nonce(5))).await;
     assert!(matches!(outcome, Ok(SlotSeal::Sealed)));
-    assert_eq!(send(cell.wal.delete(&[id(0), id(1)])).await, Ok(()));
+    assert_eq!(
+        send(cell.wal.delete(&[id(0), id(1)], crate::Proof::Orphaned)).await,
+        Ok(())
+    );
     assert_eq!(cell.holds(id(0)).await, 0);
     send(crate::preflight(
         <dyn crate::ZoneStore>::once(&*cell.memory[0]),

@@ -109,7 +109,7 @@ async fn a_missing_slot_of_a_sealed_epoch_is_waited_for() {
         .expect("a read")
         .expect("an object");
     for memory in &cell.memory {
-        memory.delete(&key).await.expect("a delete");
+        memory.delete(&crate::unproven(&key)).await.expect("a delete");
     }
     let back = async {
         tokio::time::sleep(Duration::from_secs(20)).await;
@@ -134,7 +134,7 @@ async fn an_adopted_slot_that_a_verdict_named_is_waited_for_and_not_sealed() {
     let key = id(2, 0).key();
     let object = cell.wal.chunk(id(2, 0)).await.expect("a read").expect("a chunk");
     for memory in &cell.memory {
-        memory.delete(&key).await.expect("a delete");
+        memory.delete(&crate::unproven(&key)).await.expect("a delete");
     }
     let mut builder = crate::ChunkBuilder::new();
     object.frames.iter().for_each(|frame| builder.push(frame.clone()));

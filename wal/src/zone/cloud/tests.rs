@@ -151,7 +151,7 @@ async fn a_busy_store_is_asked_again() {
         }
     })
     .await;
-    assert_eq!(server.s3("").delete(KEY).await, Ok(()));
+    assert_eq!(server.s3("").delete(&crate::unproven(KEY)).await, Ok(()));
     assert_eq!(server.requests().len(), 3);
 }
 
@@ -264,7 +264,11 @@ denied if denied.contains("wal/5") => "403 Forbidden",
     .await;
     let store = server.azure();
     let keys: Vec<String> = (0..10).map(|at| format!("wal/{at}")).collect();
-    let deleted = join_all(keys.iter().map(|key| store.delete(key))).await;
+    let deleted = join_all(
+        keys.iter()
+            .map(async |key| store.delete(&crate::unproven(key)).await),
+    )
+    .await;
     for (at, deleted) in deleted.into_iter().enumerate() {
         match at {
             4 => assert!(matches!(&deleted, Err(error) if error.retryable()), "{deleted:?}"),
@@ -287,7 +291,7 @@ async fn a_group_of_deletes_has_time() {
         answer
     })
     .await;
-    assert_eq!(server.azure().delete(KEY).await, Ok(()));
+    assert_eq!(server.azure().delete(&crate::unproven(KEY)).await, Ok(()));
     assert_eq!(server.requests().len(), 1);
 }
 

@@ -53,6 +53,7 @@ use tokio::sync::oneshot;
 use super::{
     Blocking, CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix, local,
 };
+use crate::DeadKey;
 use crate::format::crc;
 
 /// Bytes of the longest object.
@@ -382,7 +383,8 @@ impl ZoneStore for DiskStore {
         Ok(keys)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
+        let key: &str = key;
         check_key(key)?;
         let shared = self.writable()?;
         // An object whose create has not been answered may be taken as created later.

@@ -37,6 +37,7 @@ use rustix::io::{Errno, pread};
 use temp::TempFiles;
 
 use super::{Blocking, CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
+use crate::DeadKey;
 
 /// Bytes of large objects that are on their way to the disk at a time.
 const PIECE_LEN: u64 = 1 << 20;
@@ -204,7 +205,7 @@ impl ZoneStore for LocalStore {
         .await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         check_key(key)?;
         self.run(key, |inner, key| inner.delete(key)).await
     }

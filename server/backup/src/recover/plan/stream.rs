@@ -12,10 +12,11 @@ use millrace_metadata::version::Feature;
 use millrace_raft::reader::StateReader;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_wal::FrameHeader;
+use millrace_wal::probe::CopyState;
 use millrace_wal::segment::Manifest;
 
 use super::{Filler, PAGE, Plan, StaleProducers};
-use crate::recover::stores::{Content, Copies};
+use crate::recover::stores::Copies;
 use crate::recover::survey::{Batch, Commands, Found, FoundRun, Source};
 use crate::recover::tiling::{Begins, Kind, Span, tile};
 use crate::recover::{Loss, RecoverError, StreamLabel};
@@ -82,7 +83,7 @@ async fn unreadable(
     record: &ManifestRecord,
 ) -> Result<Vec<Range<SeqNum>>, RecoverError> {
     let key = record.row.object.to_string();
-    let Content::Whole(manifest) = stores.first(&key, |bytes| Manifest::decode(&bytes).ok()).await? else {
+    let CopyState::Intact(manifest) = stores.first(&key, |bytes| Manifest::decode(&bytes).ok()).await? else {
         let all = record.row.first_seq..record.end_seq;
         return Ok(vec![all]);
     };

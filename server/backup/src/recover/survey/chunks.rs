@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
@@ -12,11 +11,11 @@ use millrace_metadata::query::Producers;
 use millrace_raft::offline::Survivor;
 use millrace_server_channel::cut_mark::CutMark;
 use millrace_server_stores::EXPRESS_QUORUM;
-use millrace_wal::format::decode_chunk;
+use millrace_wal::probe::{self, CopyState, check_chunk};
 use millrace_wal::{ChunkId, ChunkKind, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
 
 use super::{Commands, Survey, commands};
-use crate::recover::stores::{Content, Copies, read};
+use crate::recover::stores::Copies;
 use crate::recover::{Loss, RecoverError, fence};
 
 /// Slots that are read at a time.
@@ -105,15 +104,10 @@ pub fn extents(survivor: &Survivor, class: StorageClass, listed: &BTreeSet<Chunk
         .iter()
         .filter(|known| known.class == class)
     {
-        let checkpoint = known.checkpoint;
-        first_epochs.insert(known.channel, checkpoint.epoch);
+        first_epochs.insert(known.channel, known.checkpoint.epoch);
         for (epoch, state) in &known.epochs {
             let extent = Extent {
-                start: if *epoch == checkpoint.epoch {
-                    checkpoint.slot.0
-                } else {
-                    0
-                },
+                start: known.first_slot(*epoch),
                 end: state.seal.map(|seal| seal.end.0),
                 is_known: true,
                 ..unknown(known.channel, *epoch)
@@ -271,22 +265,18 @@ fn batches(class: StorageClass, chunk: &DecodedChunk) -> Result<Vec<Batch>, Reco
     Ok(batches)
 }
 
-/// The object of this slot, if it is whole.
-pub fn decode(id: ChunkId, bytes: Bytes) -> Option<DecodedChunk> {
-    decode_chunk(bytes).ok().filter(|chunk| chunk.meta().id == id)
-}
-
 /// A chunk in any store counts, unless enough seals prove that it never became durable.
 async fn read_slot(copies: &Copies, id: ChunkId) -> Result<(ChunkId, Slot), StoreError> {
     let (key, mut chunk, mut seals, mut is_damaged) = (id.key(), None, 0, false);
     let mut stores = 0;
     for store in &copies.stores {
-        match read(&**store, &key, |bytes| decode(id, bytes)).await? {
-            Content::Whole(found) if found.meta().kind == fence::SEAL => {}
-            Content::Whole(found) if found.meta().kind.is_seal() => seals += 1,
-            Content::Whole(found) => (chunk, stores) = (Some(found), stores + 1),
-            Content::Damaged => is_damaged = true,
-            Content::Absent => {}
+        let copy = probe::read(store.retrying(), &key).await?;
+        match copy.check(|bytes| check_chunk(id, bytes)) {
+            CopyState::Intact(found) if found.meta().kind == fence::SEAL => {}
+            CopyState::Intact(found) if found.meta().kind.is_seal() => seals += 1,
+            CopyState::Intact(found) => (chunk, stores) = (Some(found), stores + 1),
+            CopyState::Damaged(_) => is_damaged = true,
+            CopyState::Absent => {}
         }
     }
     let slot = match chunk {

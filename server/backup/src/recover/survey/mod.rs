@@ -17,7 +17,7 @@ use millrace_wal::Frame;
 use tokio::time::Instant;
 
 use self::chunks::Missing;
-pub use self::chunks::{Batch, Cut, Source, decode, extents};
+pub use self::chunks::{Batch, Cut, Source, extents};
 use self::objects::is_later;
 pub use self::objects::{FoundRun, ObjectCache};
 use millrace_server_channel::brought::Brought;

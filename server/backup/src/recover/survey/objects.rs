@@ -13,10 +13,11 @@ use millrace_metadata::apply::rewrite::NewSegment;
 use millrace_metadata::query::ChannelRecord;
 use millrace_raft::offline::Survivor;
 use millrace_server_channel::recovery::commands_in;
-use millrace_wal::{Frame, verify_object};
+use millrace_wal::Frame;
+use millrace_wal::probe::{CopyState, check_segment};
 
 use super::{Commands, Survey};
-use crate::recover::stores::{Content, Reachable};
+use crate::recover::stores::Reachable;
 use crate::recover::{Loss, RecoverError, Setup};
 
 /// The runs of the objects that were read already. Objects never change.
@@ -73,12 +74,12 @@ impl Survey {
             let runs = match cache.remove(&id) {
                 Some(runs) => runs,
                 None => match stores.segments().first(&key, |bytes| runs(id, &bytes)).await? {
-                    Content::Whole(runs) => runs,
-                    Content::Damaged => {
+                    CopyState::Intact(runs) => runs,
+                    CopyState::Damaged(_) => {
                         self.losses.push(Loss::Damaged { key });
                         continue;
                     }
-                    Content::Absent => continue,
+                    CopyState::Absent => continue,
                 },
             };
             let is_in_doubt = is_tentative(id) && !self.was_committed(id);
@@ -143,7 +144,7 @@ pub(super) fn is_later(id: &SegmentObjectId, channel: Option<&ChannelRecord>) ->
 
 /// `None` unless the bytes are the whole object.
 fn runs(id: SegmentObjectId, bytes: &Bytes) -> Option<Vec<FoundRun>> {
-    let footer = verify_object(bytes).ok().filter(|footer| footer.id == id)?;
+    let footer = check_segment(id, bytes).ok()?;
     let mut runs = Vec::new();
     for run in &footer.runs {
         let (mut streamlet, mut commands) = (StreamletId(0), Vec::new());

@@ -300,7 +300,11 @@ async fn what_a_former_owner_wrote_too_late_does_not_count() {
     assert_eq!(scene.plan().await.records, 1);
 
     // Without the seal, the next owner's records show it.
-    scene.store.delete(&at(1, 1).key()).await.unwrap();
+    scene
+        .store
+        .delete(&millrace_wal::unproven(&at(1, 1).key()))
+        .await
+        .unwrap();
     scene.chunk(at(2, 0), vec![batch(1, 2)]).await;
     assert!(scene.recover().await.is_empty());
     assert_eq!(scene.segments().await, [(0, 3)]);
@@ -350,7 +354,11 @@ async fn later_flushes_and_compactions_stand_in_for_what_was_deleted() {
     let fixture = Fixture::new().await;
     let compacted = fixture.flush(2, 2).await;
     let scene = Scene::after(fixture).await;
-    scene.store.delete(&compacted.to_string()).await.unwrap();
+    scene
+        .store
+        .delete(&millrace_wal::unproven(&compacted.to_string()))
+        .await
+        .unwrap();
     assert_eq!(scene.plan().await.losses[0].kind(), "unreadable");
 
     scene.object(SegmentOrigin::Merge, 1, &[batch(0, 4)]).await;

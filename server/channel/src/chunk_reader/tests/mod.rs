@@ -6,8 +6,8 @@ use millrace_api::id::{ChannelId, ChunkSeq, Epoch, Nonce, WriterId, ZoneGen};
 use millrace_api::read::Seek;
 use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
 use millrace_wal::{
-    ChunkBuilder, ChunkKind, ChunkMeta, CreateOutcome, FrameFlags, FrameKind, FrameWriter, MemoryStore,
-    Payload, ReadRange, StoreError, WalOptions, Zone, ZoneStore,
+    ChunkBuilder, ChunkKind, ChunkMeta, CreateOutcome, DeadKey, FrameFlags, FrameKind, FrameWriter,
+    MemoryStore, Payload, ReadRange, StoreError, WalOptions, Zone, ZoneStore,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -44,7 +44,7 @@ impl<S: ZoneStore> ZoneStore for Counted<S> {
         self.inner.list(prefix, after, limit).await
     }
 
-    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+    async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.inner.delete(key).await
     }
 }
@@ -304,7 +304,11 @@ async fn a_missing_chunk_is_an_error_and_nothing_follows() {
     for n in 0..3 {
         chunks.write([frame(OURS, n, 10)]).await;
     }
-    chunks.store.delete(&Chunks::id(1).key()).await.unwrap();
+    chunks
+        .store
+        .delete(&millrace_wal::unproven(&Chunks::id(1).key()))
+        .await
+        .unwrap();
     let error = chunks.read(3).await.unwrap_err();
     assert!(
         matches!(error, ReadError::Missing(id) if id == Chunks::id(1)),
@@ -330,7 +334,11 @@ async fn a_chunk_that_goes_away_behind_its_footer_is_an_error() {
     let mut chunks = Chunks::new(1 << 20);
     chunks.write([frame(OURS, 0, 10)]).await;
     chunks.read(1).await.unwrap();
-    chunks.store.delete(&Chunks::id(0).key()).await.unwrap();
+    chunks
+        .store
+        .delete(&millrace_wal::unproven(&Chunks::id(0).key()))
+        .await
+        .unwrap();
     let error = chunks.read(1).await.unwrap_err();
     assert!(
         matches!(&error, ReadError::Wal(millrace_wal::ReadError::Gone(id)) if *id == Chunks::id(0)),
@@ -361,7 +369,11 @@ async fn frames_in_front_of_a_missing_chunk_are_delivered() {
     for n in 0..3 {
         chunks.write([frame(OURS, n, 10)]).await;
     }
-    chunks.store.delete(&Chunks::id(1).key()).await.unwrap();
+    chunks
+        .store
+        .delete(&millrace_wal::unproven(&Chunks::id(1).key()))
+        .await
+        .unwrap();
     let first = chunks.frames(3).next().await.unwrap();
     assert_eq!(first.expect("chunk 0 is there")[0].header.first_seq, 0);
 }

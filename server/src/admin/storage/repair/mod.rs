@@ -187,7 +187,7 @@ async fn replace(survey: &Survey<'_>, swap: &Swap<'_>, id: ChunkId, change: &Cha
         nonce: Nonce(0),
     };
     if let Change::Without(dropped) = change {
-        let Content::Chunk(original) = survey.read(id).await? else {
+        let Content::Intact(Some(original)) = survey.read(id).await? else {
             bail!("{key} changed during the repair; run the repair again");
         };
         meta = *original.meta();

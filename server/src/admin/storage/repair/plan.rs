@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_metadata::query::{ChannelRecord, ChannelStreamlet};
-use millrace_server_channel::losses::{Content, LossError, Survey};
+use millrace_server_channel::losses::{Content, LossError, Survey, fault};
 use millrace_wal::{ChunkId, FrameHeader, FrameKind};
 
 #[derive(Default)]
@@ -62,11 +62,11 @@ impl Plan {
         for slots in survey.slots(channel, open).await? {
             for slot in slots {
                 let chunk = match survey.read(slot.id).await? {
-                    Content::Chunk(chunk) => chunk,
-                    Content::Seal if !slot.proven => break,
+                    Content::Intact(Some(chunk)) => chunk,
+                    Content::Intact(None) if !slot.proven => break,
                     lost => {
                         plan.is_damaged |= slot.proven || slot.listed;
-                        let why = lost.fault().unwrap_or_default();
+                        let why = fault(&lost).unwrap_or_default();
                         plan.changes.push((slot.id, Change::Empty(why)));
                         continue;
                     }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_wal::format::decode_chunk;
-use millrace_wal::{CreateOutcome, Payload, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, Payload, Proof, ZoneStore};
 
 pub struct Swap<'a> {
     store: &'a dyn ZoneStore,
@@ -27,7 +27,10 @@ impl<'a> Swap<'a> {
         let saved = self.save(&chunk.to_bytes());
         saved.with_context(|| format!("failed to write {}", path.display()))?;
         let failed = || format!("failed to replace {key}; run the repair again before you start the node");
-        self.store.delete(key).await.with_context(failed)?;
+        self.store
+            .delete(&DeadKey::new(key, Proof::Damaged)?)
+            .await
+            .with_context(failed)?;
         match self.store.create(key, chunk).await.with_context(failed)? {
             CreateOutcome::Created => Ok(fs::remove_file(path)?),
             CreateOutcome::Exists => {

@@ -71,7 +71,7 @@ async fn the_page_of_a_proxy_proves_nothing_whatever_its_status() {
             store.get_pieces("key", 0..4, 2).await.err(),
             store.create("key", &small()).await.err(),
             store.list("", None, 1).await.err(),
-            store.delete("key").await.err(),
+            store.delete(&crate::unproven("key")).await.err(),
         ];
         for (at, error) in errors.iter().enumerate() {
             assert!(

@@ -107,7 +107,7 @@ async fn no_reader_takes_a_missing_bucket_for_a_missing_object() {
         assert!(uploaded.as_ref().is_err_and(says_so), "{cloud:?}: {uploaded:?}");
         let listed = zone.list("wal/", None, 1).await;
         assert!(listed.as_ref().is_err_and(says_so), "{cloud:?}: {listed:?}");
-        let deleted = zone.delete("wal/1").await;
+        let deleted = zone.delete(&crate::unproven("wal/1")).await;
         assert!(deleted.as_ref().is_err_and(says_so), "{cloud:?}: {deleted:?}");
     }
 }
@@ -126,7 +126,11 @@ async fn any_number_of_deletes_may_come_at_once() {
                 .iter()
                 .all(|created| *created == Ok(CreateOutcome::Created))
         );
-        let deleted = join_all(keys.iter().map(|key| zone.delete(key))).await;
+        let deleted = join_all(
+            keys.iter()
+                .map(async |key| zone.delete(&crate::unproven(key)).await),
+        )
+        .await;
         let failed: Vec<_> = deleted.iter().filter(|deleted| deleted.is_err()).collect();
         assert!(failed.is_empty(), "{cloud:?}: {failed:?}");
         assert_eq!(store.keys(), [""; 0], "{cloud:?}");

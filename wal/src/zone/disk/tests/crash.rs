@@ -41,7 +41,7 @@ fn create_and_delete_until_killed() {
                     println!("\ncreated {n}");
                     if n % 3 != 0 {
                         println!("\ndeleting {n}");
-                        store.delete(&key).await.expect("a delete");
+                        store.delete(&crate::unproven(&key)).await.expect("a delete");
                         println!("\ndeleted {n}");
                     }
                 }

@@ -66,7 +66,7 @@ async fn damage_in_a_deleted_object_does_no_harm() {
     let store = open(root.path());
     create(&store, "deleted", &body(1, 100)).await;
     create(&store, "stays", &body(2, 100)).await;
-    store.delete("deleted").await.expect("a delete");
+    store.delete(&crate::unproven("deleted")).await.expect("a delete");
     let killed = copy_of(root.path());
     drop(store);
     for path in [killed.path(), root.path()] {
@@ -113,7 +113,10 @@ async fn a_crash_while_a_file_is_removed_or_begun_is_no_loss() {
     let before = copy_of(root.path());
     let mut deleted = 0;
     while oldest.exists() {
-        store.delete(&key(deleted)).await.expect("a delete");
+        store
+            .delete(&crate::unproven(&key(deleted)))
+            .await
+            .expect("a delete");
         deleted += 1;
     }
     // The manifest is written first, so the file may still be there.
@@ -142,7 +145,7 @@ async fn a_manifest_that_an_earlier_release_left_behind_is_replaced() {
         let stale = std::fs::read(root.path().join("manifest")).expect("a read");
         let store = open(root.path());
         for n in 0..20 {
-            store.delete(&key(n)).await.expect("a delete");
+            store.delete(&crate::unproven(&key(n))).await.expect("a delete");
         }
         drop(store);
         std::fs::write(root.path().join("manifest"), stale).expect("a write");
@@ -204,7 +207,10 @@ async fn reading_and_refusing_change_nothing() {
     let before = contents(killed.path());
     let store = DiskStore::open_read_only(killed.path(), Blocking::Inline).expect("a store");
     assert_eq!(full(&store, &key(29)).await, Some(body(29, 5_000).to_bytes()));
-    assert!(matches!(store.delete(&key(0)).await, Err(StoreError::Denied(_))));
+    assert!(matches!(
+        store.delete(&crate::unproven(&key(0))).await,
+        Err(StoreError::Denied(_))
+    ));
     drop(store);
     assert!(contents(killed.path()) == before);
     std::fs::remove_file(&files(killed.path(), "log")[0]).expect("it is there");
@@ -266,7 +272,7 @@ async fn history(path: &Path, options: &DiskOptions, rng: &mut SmallRng) -> Obje
             drop(store);
             store = DiskStore::open(path, options.clone()).expect("the same store");
         } else if objects.remove(&key).is_some() {
-            store.delete(&key).await.expect("a delete");
+            store.delete(&crate::unproven(&key)).await.expect("a delete");
         } else {
             let len = rng.random_range(0..15_000);
             let body = if rng.random_ratio(1, 3) {
@@ -300,7 +306,7 @@ async fn serves_all(path: &Path, options: &DiskOptions, objects: &Objects, what:
         }
         // Makes it reclaim files.
         create(&store, "other", &body(0, 10)).await;
-        store.delete("other").await.expect("a delete");
+        store.delete(&crate::unproven("other")).await.expect("a delete");
         drop(store);
         store = DiskStore::open(path, options.clone()).unwrap_or_else(|error| panic!("{what}: {error}"));
     }

@@ -36,7 +36,10 @@ async fn deleted_objects_are_erased_in_time_from_complete_files_and_the_one_in_u
     let (logs, deleted) = (files(root.path(), "log"), [1, 18]);
     assert_eq!(logs.len(), 2);
     for n in deleted {
-        store.delete(&format!("k/{n}")).await.expect("a delete");
+        store
+            .delete(&crate::unproven(&format!("k/{n}")))
+            .await
+            .expect("a delete");
     }
     after(WITHIN / 5, &store).await;
     assert_eq!(files(root.path(), "log"), logs, "nothing is rewritten early");
@@ -60,7 +63,7 @@ async fn a_restart_does_not_put_the_erasure_off() {
     for n in 0..20 {
         create(&store, &format!("k/{n}"), &body(n, 3_000)).await;
     }
-    store.delete("k/1").await.expect("a delete");
+    store.delete(&crate::unproven("k/1")).await.expect("a delete");
     drop(store);
     let store = DiskStore::open(root.path(), erasing(WITHIN)).expect("a store");
     assert!(holds(root.path(), &body(1, 3_000)));
@@ -79,10 +82,10 @@ async fn a_damaged_object_holds_its_file_up_only_until_it_is_deleted() {
     let damage = &mut [std::io::IoSlice::new(b"damage")];
     log.write(damage, place.offset + 100).expect("a write");
     drop(log);
-    store.delete("k/1").await.expect("a delete");
+    store.delete(&crate::unproven("k/1")).await.expect("a delete");
     after(WITHIN, &store).await;
     assert!(holds(root.path(), &body(1, 3_000)));
-    store.delete("k/0").await.expect("a delete");
+    store.delete(&crate::unproven("k/0")).await.expect("a delete");
     assert!(!holds(root.path(), &body(1, 3_000)));
     assert_eq!(full(&store, "k/2").await, Some(body(2, 3_000).to_bytes()));
 }
@@ -99,7 +102,10 @@ async fn a_log_without_room_for_another_file_erases_and_goes_on_taking_objects()
     for n in 0..40 {
         create(&store, &format!("k/{n}"), &body(n, 3_000)).await;
         if n % 4 == 3 {
-            store.delete(&format!("k/{n}")).await.expect("a delete");
+            store
+                .delete(&crate::unproven(&format!("k/{n}")))
+                .await
+                .expect("a delete");
         }
         after(WITHIN / 10, &store).await;
     }
@@ -117,7 +123,7 @@ async fn an_idle_store_erases_without_being_called() {
     let store = DiskStore::open(root.path(), options).expect("a store");
     create(&store, "stays", &body(0, 9_000)).await;
     create(&store, "goes", &body(1, 100)).await;
-    store.delete("goes").await.expect("a delete");
+    store.delete(&crate::unproven("goes")).await.expect("a delete");
     eventually("it is erased", async || !holds(root.path(), &body(1, 100))).await;
     assert_eq!(full(&store, "stays").await, Some(body(0, 9_000).to_bytes()));
 }

@@ -48,7 +48,7 @@ async fn a_file_is_all_zeros_before_it_is_used_again() {
         .await;
         create(&store, "next", &body(1, 20_000)).await;
         for key in ["first", "forged"] {
-            store.delete(key).await.expect("a delete");
+            store.delete(&crate::unproven(key)).await.expect("a delete");
         }
         let spare = std::fs::read(&files(root.path(), "spare")[0]).expect("a read");
         assert!(spare.iter().all(|byte| *byte == 0));

@@ -142,7 +142,11 @@ async fn fill(mounted: &Path) {
     let store = DiskStore::open(&path, options()).expect("a store on a full disk");
     assert_holds(&store, 0..end).await;
     for n in 0..end / 2 {
-        assert_eq!(store.delete(&key(n)).await, Ok(()), "deletes need no room");
+        assert_eq!(
+            store.delete(&crate::unproven(&key(n))).await,
+            Ok(()),
+            "deletes need no room"
+        );
     }
     // What was deleted is given back beside other work.
     eventually("room is given back", async || {

@@ -123,7 +123,7 @@ async fn a_disk_keeps_every_promise_of_a_zone() {
             assert_eq!(store.list("", None, usize::MAX).await, Ok(keys));
             // Deletes of the first suite are kept, what it left is in the way of another.
             for key in store.list("", None, usize::MAX).await.expect("a listing") {
-                store.delete(&key).await.expect("a delete");
+                store.delete(&crate::unproven(&key)).await.expect("a delete");
             }
             crate::conformance::suite(Arc::new(store)).await;
         }
@@ -190,7 +190,7 @@ async fn after_a_failed_sync_nothing_is_promised_any_more() {
     let corrupt = |result: Result<(), StoreError>| matches!(result, Err(StoreError::Corrupt(_)));
     assert!(corrupt(store.create("b", &body(1, 10)).await.map(drop)));
     assert!(corrupt(store.get("a", ReadRange::Full).await.map(drop)));
-    assert!(corrupt(store.delete("a").await));
+    assert!(corrupt(store.delete(&crate::unproven("a")).await));
     drop(store);
     assert_eq!(full(&open(root.path()), "a").await, Some(body(1, 10).to_bytes()));
 }

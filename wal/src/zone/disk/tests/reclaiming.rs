@@ -28,7 +28,7 @@ async fn files_of_which_nothing_is_needed_are_used_again() {
     create(&store, "stays", &body(0, 100)).await;
     for n in 0..200 {
         create(&store, &key(n), &body(n, 10_000)).await;
-        store.delete(&key(n)).await.expect("a delete");
+        store.delete(&crate::unproven(&key(n))).await.expect("a delete");
     }
     assert!(
         store.disk_bytes() <= 6 * FILE_BYTES,
@@ -51,7 +51,7 @@ async fn files_of_which_little_is_needed_are_emptied() {
         create(&store, &key(n), &body(n, 5_000)).await;
     }
     for n in (0..300).filter(|n| !stays(n)) {
-        store.delete(&key(n)).await.expect("a delete");
+        store.delete(&crate::unproven(&key(n))).await.expect("a delete");
     }
     let bound = 2 * 30 * 5_200 + 5 * FILE_BYTES;
     assert!(store.disk_bytes() <= bound, "{} bytes", store.disk_bytes());
@@ -93,10 +93,10 @@ async fn readers_of_a_file_that_is_removed_get_what_they_asked_for() {
     let store = DiskStore::open(root.path(), options).expect("a store");
     create(&store, "old", &body(7, 20_000)).await;
     let (place, log) = store.shared().find("old").expect("it stands");
-    store.delete("old").await.expect("a delete");
+    store.delete(&crate::unproven("old")).await.expect("a delete");
     for n in 0..100 {
         create(&store, &key(n), &body(n, 20_000)).await;
-        store.delete(&key(n)).await.expect("a delete");
+        store.delete(&crate::unproven(&key(n))).await.expect("a delete");
     }
     assert!(
         !store.shared().index().files.contains_key(&log.number),
@@ -146,12 +146,12 @@ async fn what_was_copied_when_the_process_died_and_deleted_later_stays_deleted()
     store = open(root.path());
     assert_eq!(store.shared().index().moving.len(), 1, "it goes on");
     for key in &copied {
-        store.delete(key).await.expect("a delete");
+        store.delete(&crate::unproven(key)).await.expect("a delete");
     }
     for round in 0..40 {
         let n = 100 + round;
         create(&store, &key(n), &body(n, 30_000)).await;
-        store.delete(&key(n)).await.expect("a delete");
+        store.delete(&crate::unproven(&key(n))).await.expect("a delete");
         drop(store);
         store = open(root.path());
         for key in &copied {
@@ -193,13 +193,16 @@ async fn a_full_disk_refuses_objects_and_harms_none_and_goes_on_when_there_is_ro
         assert_eq!(full(&store, &key(*n)).await, Some(body(*n, 5_000).to_bytes()));
     }
     for n in stand.drain(1..) {
-        store.delete(&key(n)).await.expect("a delete on a full disk");
+        store
+            .delete(&crate::unproven(&key(n)))
+            .await
+            .expect("a delete on a full disk");
     }
     assert_eq!(store.create("big", &big).await, Ok(CreateOutcome::Created));
     for n in 0..20 {
         let n = 1000 + n;
         create(&store, &key(n), &body(n, 20_000)).await;
-        store.delete(&key(n)).await.expect("a delete");
+        store.delete(&crate::unproven(&key(n))).await.expect("a delete");
     }
     assert!(store.disk_bytes() <= 4 * FILE_BYTES);
     assert_eq!(full(&store, &key(0)).await, Some(body(0, 5_000).to_bytes()));
@@ -219,7 +222,7 @@ async fn the_reserve_of_a_full_disk_is_kept_over_a_stop_and_a_kill() {
     for path in [killed.path(), root.path()] {
         // Whatever was given back, others have taken.
         let store = with_bytes_max(path, 0);
-        assert_eq!(store.delete(&key(0)).await, Ok(()));
+        assert_eq!(store.delete(&crate::unproven(&key(0))).await, Ok(()));
     }
 }
 
@@ -235,7 +238,7 @@ async fn a_file_with_a_damaged_record_is_kept() {
     log.write(&mut [std::io::IoSlice::new(b"damage")], at)
         .expect("a write");
     for n in 3..40 {
-        store.delete(&key(n)).await.expect("a delete");
+        store.delete(&crate::unproven(&key(n))).await.expect("a delete");
     }
     assert!(store.shared().index().damaged.contains_key(&place.file));
     for n in [0, 2] {
@@ -284,7 +287,7 @@ proptest! {
                         model.entry(key).or_insert(body.to_bytes());
                     }
                     Step::Delete(n) => {
-                        store.delete(&key(n.into())).await.expect("a delete");
+                        store.delete(&crate::unproven(&key(n.into()))).await.expect("a delete");
                         model.remove(&key(n.into()));
                     }
                     Step::Reopen => {

@@ -64,7 +64,7 @@ async fn last_commit(path: &Path, lens: [usize; 5]) -> Torn {
         create(&store, &key, &body).await;
         earlier.push((key, body));
     }
-    store.delete("early/1").await.expect("a delete");
+    store.delete(&crate::unproven("early/1")).await.expect("a delete");
     earlier.remove(1);
     create(&store, "early/last", &body(9, 40)).await;
     earlier.push(("early/last".into(), body(9, 40)));

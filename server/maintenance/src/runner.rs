@@ -1,0 +1,241 @@
+//! Runs background tasks in rounds, and reports each one's last success, backlog and failures.
+//!
+//! A task keeps its own interval, also after a failure, and decides in each round which [share](crate::share) is this
+//! node's. A round with nothing to do succeeds.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use millrace_server_base::env::Env;
+use millrace_server_base::metrics::{Registry, Samples};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// A task counts as failing when consecutive failed rounds span this long, which an election should not cause.
+const FAILING_AFTER: Duration = Duration::from_secs(10);
+/// It also counts as failing when one round takes this long. Sweeping or compacting a large cluster can take hours.
+const STUCK_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+pub type RoundResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+/// Both methods are dropped at any `await` when the node stops.
+#[async_trait]
+pub trait BackgroundTask: Send + 'static {
+    /// The `task` label of its metrics.
+    const NAME: &'static str;
+
+    /// Waits until the next round is due.
+    async fn wait(&mut self);
+
+    /// An error ends the round, and the runner logs it. If only one item fails, call [`Round::fail`] and go on.
+    async fn run(&mut self, round: &Round) -> RoundResult;
+}
+
+/// Collects the outcome of one round.
+#[derive(Default)]
+pub struct Round {
+    backlog: AtomicU64,
+    error: Mutex<Option<String>>,
+}
+
+impl Round {
+    /// Adds items that are left for a later round to the backlog.
+    pub fn postpone(&self, items: usize) {
+        self.backlog.fetch_add(items as u64, Relaxed);
+    }
+
+    /// The same, and makes the round count as failed. The caller logs the error.
+    pub fn fail(&self, items: usize, error: impl Display) {
+        self.postpone(items);
+        self.error.lock().get_or_insert_with(|| error.to_string());
+    }
+
+    /// The backlog and the first error.
+    pub fn finish(self) -> (u64, Option<String>) {
+        (self.backlog.into_inner(), self.error.into_inner())
+    }
+}
+
+#[derive(Default)]
+struct Status {
+    succeeded_at_ms: u64,
+    backlog: u64,
+    failures: u64,
+    /// The end of the first failed round since the last success.
+    failed_since: Option<Instant>,
+    /// The latest error, once the task counts as failing.
+    error: Option<String>,
+    running_since: Option<Instant>,
+}
+
+impl Status {
+    fn failure(&self) -> Option<String> {
+        if self
+            .running_since
+            .is_some_and(|since| since.elapsed() >= STUCK_AFTER)
+        {
+            return Some("its current round began more than a day ago".into());
+        }
+        self.error.clone()
+    }
+}
+
+/// Clones share the status of all tasks.
+#[derive(Clone)]
+pub struct TaskRunner {
+    env: Env,
+    stop: CancellationToken,
+    statuses: Arc<Mutex<BTreeMap<&'static str, Status>>>,
+}
+
+impl TaskRunner {
+    pub fn new(env: Env, stop: CancellationToken) -> Self {
+        let statuses = Arc::default();
+        Self { env, stop, statuses }
+    }
+
+    /// Runs the task until the node stops. Its metrics exist at once.
+    pub fn spawn<T: BackgroundTask>(&self, tasks: &mut JoinSet<()>, task: T) {
+        self.statuses.lock().entry(T::NAME).or_default();
+        let runner = self.clone();
+        tasks.spawn(async move {
+            runner.stop.run_until_cancelled(runner.run(task)).await;
+        });
+    }
+
+    /// Runs the task until the future is dropped.
+    pub async fn run<T: BackgroundTask>(&self, mut task: T) -> Infallible {
+        loop {
+            task.wait().await;
+            self.statuses.lock().entry(T::NAME).or_default().running_since = Some(Instant::now());
+            let round = Round::default();
+            let result = task.run(&round).await;
+            self.record(T::NAME, round, result);
+        }
+    }
+
+    fn record(&self, task: &'static str, round: Round, result: RoundResult) {
+        if let Err(error) = &result {
+            tracing::warn!(task, %error, "background task failed; will retry");
+            round.fail(0, error);
+        }
+        let (backlog, error) = round.finish();
+        let mut statuses = self.statuses.lock();
+        let status = statuses.entry(task).or_default();
+        status.running_since = None;
+        // A round that ended early has not counted everything.
+        if result.is_ok() || backlog > status.backlog {
+            status.backlog = backlog;
+        }
+        if error.is_some() {
+            status.failures += 1;
+            let since = *status.failed_since.get_or_insert_with(Instant::now);
+            status.error = error.filter(|_| since.elapsed() >= FAILING_AFTER);
+        } else {
+            status.succeeded_at_ms = self.env.now_ms();
+            (status.failed_since, status.error) = (None, None);
+        }
+    }
+
+    /// The tasks that keep failing: a number that is fixed once all tasks have started, the name and the latest error.
+    pub fn failing(&self) -> Vec<(u64, &'static str, String)> {
+        let statuses = self.statuses.lock();
+        (0..)
+            .zip(statuses.iter())
+            .filter_map(|(number, (task, status))| Some((number, *task, status.failure()?)))
+            .collect()
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.clone());
+        let help = "End of the background task's last round without an error on this node, in seconds since the Unix \
+                    epoch; 0 if none";
+        metrics.gauges("task_last_success_timestamp_seconds", help, |runner| {
+            runner.by_task(|status| status.succeeded_at_ms / 1000)
+        });
+        let help =
+            "Items that the background task's last round on this node failed on or postponed; a lower bound";
+        metrics.gauges("task_backlog", help, |runner| {
+            runner.by_task(|status| status.backlog)
+        });
+        let help = "Rounds of the background task that had an error on this node";
+        metrics.counters("task_failures", help, |runner| {
+            runner.by_task(|status| status.failures)
+        });
+    }
+
+    fn by_task(&self, read: fn(&Status) -> u64) -> Samples<u64> {
+        let sample = |(task, status): (&&str, &Status)| (vec![("task", task.to_string())], read(status));
+        self.statuses.lock().iter().map(sample).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    struct Scripted(Vec<fn(&Round) -> RoundResult>);
+
+    #[async_trait]
+    impl BackgroundTask for Scripted {
+        const NAME: &'static str = "scripted";
+
+        async fn wait(&mut self) {
+            sleep(FAILING_AFTER).await;
+        }
+
+        async fn run(&mut self, round: &Round) -> RoundResult {
+            if self.0.is_empty() {
+                std::future::pending::<()>().await;
+            }
+            self.0.remove(0)(round)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_is_failing_while_its_rounds_repeatedly_fail_or_hang() {
+        let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
+        let runner = TaskRunner::new(Env::system(), stop.clone());
+        let item_fails = |round: &Round| {
+            round.fail(3, "denied");
+            Ok(())
+        };
+        let script = Scripted(vec![
+            item_fails,
+            item_fails,
+            |_| Err("no leader".into()),
+            |_| Ok(()),
+            item_fails,
+        ]);
+        runner.spawn(&mut tasks, script);
+        sleep(FAILING_AFTER / 2).await;
+        for (has_succeeded, backlog, failures, error) in [
+            (false, 3, 1, None),
+            (false, 3, 2, Some("denied")),
+            (false, 3, 3, Some("no leader")),
+            (true, 0, 3, None),
+            (true, 3, 4, None),
+        ] {
+            sleep(FAILING_AFTER).await;
+            assert_eq!(runner.failing().pop().map(|it| it.2).as_deref(), error);
+            let status = &runner.statuses.lock()["scripted"];
+            assert_eq!(
+                (status.succeeded_at_ms > 0, status.backlog, status.failures),
+                (has_succeeded, backlog, failures)
+            );
+        }
+        sleep(FAILING_AFTER + STUCK_AFTER).await;
+        assert!(runner.failing()[0].2.contains("a day ago"));
+        stop.cancel();
+        tasks.join_all().await;
+    }
+}
