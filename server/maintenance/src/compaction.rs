@@ -98,9 +98,7 @@ impl BackgroundTask for Compaction {
             tracing::warn!(%error, "failed to compact trimmed segments; will retry");
             round.fail(0, error);
         }
-        self.unread.report(round);
-        self.unshortened.report(round);
-        Ok(())
+        Ok(self.report_failures(round)?)
     }
 }
 
@@ -119,6 +117,22 @@ impl Compaction {
             interleaved: HashMap::new(),
             unread: Unreadable::new(interval.saturating_mul(UNREAD_ROUNDS)),
         }
+    }
+
+    fn report_failures(&self, round: &Round) -> Result<(), StoreError> {
+        let state = self.compactor.meta.state();
+        // An object whose pause has ended was retried in this round. A stream is retried only when it is noted again.
+        self.unread.report(round, |object| {
+            let is_live = state
+                .segment_object(object)?
+                .is_some_and(|it| it.dead_at_ms.is_none());
+            Ok::<_, StoreError>(is_live && self.unread.is_left_out(object))
+        })?;
+        self.unshortened
+            .report(round, |id| match state.stream_by_id(id)? {
+                Some(stream) if !self.shortened.contains_key(&id) => self.trimmed.applies_to(&stream, &state),
+                _ => Ok(false),
+            })
     }
 
     /// Compacts until nothing is left that pays, or until nothing was replaced: then the same objects would be chosen

@@ -165,7 +165,7 @@ impl TaskRunner {
         metrics.gauges("task_backlog", help, |runner| {
             runner.by_task(|status| status.backlog)
         });
-        let help = "Rounds of the background task that had an error on this node";
+        let help = "Rounds of the background task on this node that had an error, or left out an item that keeps failing";
         metrics.counters("task_failures", help, |runner| {
             runner.by_task(|status| status.failures)
         });

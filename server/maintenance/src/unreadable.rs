@@ -27,7 +27,7 @@ struct Failure {
     repeated: Option<String>,
 }
 
-impl<K: Eq + Hash> Unreadable<K> {
+impl<K: Copy + Eq + Hash> Unreadable<K> {
     pub fn new(first_pause: Duration) -> Self {
         Self {
             first_pause,
@@ -56,14 +56,17 @@ impl<K: Eq + Hash> Unreadable<K> {
         self.objects.get(&object).is_some_and(|it| it.is_left_out)
     }
 
-    /// Leaving out an item that has failed repeatedly does not make the round a success.
-    pub fn report(&self, round: &Round) {
-        for failure in self.objects.values().filter(|it| it.is_left_out) {
+    /// Adds the items that still need work to the backlog. One that has failed repeatedly also fails the round, whether
+    /// it is left out or waits for its next attempt.
+    pub fn report<E>(&self, round: &Round, needs_work: impl Fn(K) -> Result<bool, E>) -> Result<(), E> {
+        for (item, failure) in &self.objects {
             match &failure.repeated {
+                _ if !needs_work(*item)? => {}
                 Some(error) => round.fail(1, error),
                 None => round.postpone(1),
             }
         }
+        Ok(())
     }
 
     /// Ends the pauses that are over, and returns whether there were any. Forgets objects that have stopped failing.
@@ -101,18 +104,19 @@ mod tests {
     }
 
     #[test]
-    fn rounds_fail_while_an_item_that_failed_twice_is_left_out() {
+    fn rounds_fail_while_an_item_that_failed_twice_needs_work() {
         let (mut items, now) = (Unreadable::new(Duration::from_secs(1)), Instant::now());
-        let outcome = |items: &Unreadable<u8>| {
+        let outcome = |items: &Unreadable<u8>, needs_work| {
             let round = Round::default();
-            items.report(&round);
+            items.report(&round, |_| Ok::<_, ()>(needs_work)).unwrap();
             round.finish()
         };
         items.failed(7, now, "timeout");
-        assert_eq!(outcome(&items), (1, None));
+        assert_eq!(outcome(&items, true), (1, None));
         items.failed(7, now, "corrupt");
-        assert_eq!(outcome(&items), (1, Some("corrupt".into())));
+        assert_eq!(outcome(&items, true), (1, Some("corrupt".into())));
         items.release(now + PAUSE_MAX);
-        assert_eq!(outcome(&items), (0, None));
+        assert_eq!(outcome(&items, true), (1, Some("corrupt".into())));
+        assert_eq!(outcome(&items, false), (0, None));
     }
 }

@@ -58,9 +58,14 @@ impl MostlyTrimmed {
         rewritten_len_min(self.small_bytes)
     }
 
+    /// Whether the stream's first segment seems to be mostly trimmed.
+    pub fn applies_to(&self, stream: &StreamRecord, state: &StateReader) -> Result<bool, StoreError> {
+        Ok(first_segment(stream.id, stream.trim, state, self.small_bytes)?.is_some())
+    }
+
     /// Notes the stream if its first segment seems to be mostly trimmed.
     pub fn look_at(&self, stream: &StreamRecord, state: &StateReader) -> Result<(), StoreError> {
-        if first_segment(stream.id, stream.trim, state, self.small_bytes)?.is_some() {
+        if self.applies_to(stream, state)? {
             let noted = Noted {
                 is_open: stream.open.is_some(),
                 stream: stream.id,
