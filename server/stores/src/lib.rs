@@ -16,7 +16,7 @@
 //! - [`replace`]: accepts another store for good, as the operator says.
 //! - [`relocate`]: the same at another [`location`], which the metadata records.
 //!
-//! Left out: giving a replica store what it missed (`tasks`).
+//! Left out: giving a replica store what it missed (`server/maintenance`).
 
 pub mod cell;
 mod copies;
