@@ -1,5 +1,6 @@
 """Fails if a crate has a forbidden dependency, or if its top-level modules import each other in a cycle.
 
+It also fails if code other than tests deletes an object without a proof.
 `make check` runs it from the repository's root. It relies on rustfmt's layout, and ignores comments and test modules.
 The items that lib.rs or main.rs defines count as one more module.
 """
@@ -63,9 +64,18 @@ def cycle(root: Path) -> list[str]:
     return []
 
 
+def unproven_deletes(file: Path) -> Iterator[str]:
+    """Clippy and the tests build with the `testing` feature, so the compiler accepts such a call there."""
+    if re.search(r"(?<!fn )(?<!pub use deletion::)\bunproven\b", code(file)):
+        yield f"{file} uses `unproven`, which is only for tests; use `DeadKey::new` with a proof"
+    for _, child in children(file):
+        yield from unproven_deletes(child)
+
+
 def problems() -> Iterator[str]:
     for crate in tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["members"]:
         roots = [Path(crate, "src", name) for name in ("lib.rs", "main.rs")]
+        yield from (line for root in roots if root.exists() for line in unproven_deletes(root))
         imports = [line for root in roots if root.exists() for line in cycle(root)]
         if imports and crate not in EXEMPT:
             yield "\n  ".join([f"{crate} has an import cycle; move the shared items to a lower module:", *imports])
