@@ -142,6 +142,8 @@ pub struct Disaster {
     lost_at: (Moment, Duration),
     /// Whether the last offer has come as far as its cut. Before that, nothing is written for a move.
     is_cut: bool,
+    /// The only moves are those of an owner that crashes with a tentative flush.
+    source_crashes: bool,
     stage: Stage,
     /// When the stage began.
     since: Option<Duration>,
@@ -185,6 +187,8 @@ impl Disaster {
                 _ => (Moment::Moved, after(&mut rng)),
             },
             is_cut: false,
+            // The others first need time to take over the survivor's channels.
+            source_crashes: lag >= 7_000 && rng.random_ratio(1, 3),
             stage: Stage::Settling {
                 asked: Duration::ZERO,
             },
@@ -209,7 +213,7 @@ impl Disaster {
         let elapsed = now - *self.since.get_or_insert(now);
         if let Some(moves) = &mut self.moves {
             moves.step(events, sim, nodes, world);
-            let is_due = self.lag.is_some_and(|lag| elapsed + EARLY_BY >= lag);
+            let is_due = !self.source_crashes && self.lag.is_some_and(|lag| elapsed + EARLY_BY >= lag);
             for event in events {
                 match event.moment {
                     Moment::Offered => self.is_cut = false,
@@ -258,7 +262,13 @@ impl Disaster {
                         .for_each(|other| sim.partition(host(survivor), host(*other)));
                     let (count, now) = (nodes.len() as u64, sim.elapsed());
                     let are_void = self.lost_at.0 == Moment::Withdrawn;
-                    let draw = |rng| Faults::before_a_loss(count, now..now + lag, are_void, rng);
+                    let draw = |rng| {
+                        if self.source_crashes {
+                            Faults::crash_before_a_loss(count, now + lag, rng)
+                        } else {
+                            Faults::before_a_loss(count, now..now + lag, are_void, rng)
+                        }
+                    };
                     self.moves = self.of_moves.as_mut().map(draw);
                 }
                 for other in others.iter().filter(|_| self.others_idle) {
