@@ -9,9 +9,7 @@ const PARENT_BYTES: u64 = 8 << 20;
 
 /// Applies the parts of `memory` that belong to the process. Call it before the node starts.
 pub fn apply(config: &NodeConfig) {
-    if let Some(bytes) = config.memory.database_bytes {
-        millrace_raft::store::limit_memory(bytes);
-    }
+    millrace_raft::store::limit_memory(config.memory.database_bytes());
     if config.memory.limit.is_some_and(|limit| limit.bytes < 1 << 30) {
         disable_huge_pages();
     }

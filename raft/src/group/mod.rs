@@ -81,7 +81,7 @@ pub use self::standalone::{Log, StandaloneOptions};
 pub use self::upgrade::{Asked, Upgrade};
 pub use crate::bucket::{Clock, StoreLease, StoreLog, Thresholds};
 pub use crate::store::blocking::Blocking;
-pub use crate::store::costs::{ApplyCosts, CommandCost};
+pub use crate::store::costs::{ApplyCosts, CommandCost, ROWS_READ, ROWS_WRITTEN};
 pub use crate::store::openings::OpenedStreams;
 
 /// A node's handle on the metadata group. Clones share one member; it stops with [`Meta::shutdown`], or when the last

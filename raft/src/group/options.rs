@@ -15,6 +15,7 @@ use crate::error::MetaError;
 use crate::identity::PeerAddress;
 use crate::knowledge::Knowledge;
 use crate::network::{NoNetwork, Transport};
+use crate::store::Footprint;
 use crate::store::blocking::Blocking;
 
 /// The default of [`MetaOptions::queue`].
@@ -46,7 +47,7 @@ pub struct MetaOptions {
     pub timing: Timing,
     /// Most commands, and most reads, that wait at a time.
     pub queue: usize,
-    /// Number of log entries between two snapshots.
+    /// Number of log entries between two snapshots. More may pass under heavy load: see `purge`.
     pub snapshot_entries: u64,
     /// The most log that a leader keeps for a member that is catching up.
     pub held_log_bytes: u64,
@@ -121,6 +122,11 @@ pub(super) fn config(options: &MetaOptions) -> Result<Config, MetaError> {
     let ms = |duration: Duration| duration.as_millis().min(u128::from(u64::MAX)) as u64;
     let timing = &options.timing;
     let kept = options.snapshot_entries.max(1);
+    // With large write buffers `purge` orders the snapshots, and this bound is only a backstop.
+    let unsnapshotted_max = match Footprint::of_state(&options.dir).snapshot_factor() {
+        1 => kept,
+        factor => kept.saturating_mul(2 * factor),
+    };
     let config = Config {
         cluster_name: "millrace".into(),
         heartbeat_interval: ms(timing.heartbeat_interval),
@@ -132,7 +138,7 @@ pub(super) fn config(options: &MetaOptions) -> Result<Config, MetaError> {
         // At least twice the longest election, because the lease has to end first.
         quorum_loss_probe_interval: Some(ms(timing.election_timeout_max).saturating_mul(2)),
         enable_leader_restore: Some(false),
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(kept),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(unsnapshotted_max),
         replication_lag_threshold: kept.saturating_mul(2),
         // The library purges nothing by itself: see `purge`.
         max_in_snapshot_log_to_keep: u64::MAX,

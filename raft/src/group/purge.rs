@@ -4,6 +4,7 @@
 //! snapshot travels, its receiver then needs another one, for ever. So the library purges nothing by itself, and:
 //!
 //! - Every member keeps `snapshot_entries` entries before its newest snapshot.
+//! - A member with large write buffers spaces its snapshots in time, because each one flushes them.
 //! - The leader also keeps what follows a snapshot that it sends, and what a member lacks that responds. It gives that up
 //!   beyond [`MetaOptions::held_log_bytes`] or a quarter of the free disk space, and [`Meta::behind`] says so.
 //! - Entries of moves below cluster version 3 contain records. So even a quiet member takes a snapshot every
@@ -25,12 +26,14 @@ use crate::network::{Stage, Transfers};
 use crate::store::blocking::Blocking;
 use crate::store::log::LogStore;
 use crate::store::machine::{Machine, Raft};
-use crate::store::rocks;
+use crate::store::{Footprint, rocks};
 
 /// Fewer entries are not worth a purge, unless they are to be erased.
 const BATCH: u64 = 256;
 /// Nothing is kept for a member that has been silent for so many of the longest election timeouts.
 const SILENT_AFTER: u32 = 5;
+/// The time between snapshots under heavy load. A member that joins replays up to this much of the log.
+const SNAPSHOT_SPACING: Duration = Duration::from_secs(30);
 /// Held entries take at most one part in so many of the free disk space.
 const FREE_SPACE_PART: u64 = 4;
 
@@ -70,6 +73,10 @@ pub struct Purger {
     dir: PathBuf,
     blocking: Blocking,
     kept: u64,
+    /// See [`Footprint::snapshot_factor`]. With 1, the library decides when to take a snapshot.
+    snapshot_factor: u64,
+    /// When this task last ordered a snapshot, and the applied index then.
+    last_snapshot: (Instant, u64),
     held_bytes_max: u64,
     pause: Duration,
     silent_after: Duration,
@@ -100,6 +107,8 @@ impl Purger {
             dir: options.dir.clone(),
             blocking: options.blocking,
             kept: options.snapshot_entries.max(1),
+            snapshot_factor: Footprint::of_state(&options.dir).snapshot_factor(),
+            last_snapshot: (Instant::now(), 0),
             held_bytes_max: options.held_log_bytes,
             pause: options.timing.election_timeout_max / 3,
             silent_after: options.timing.election_timeout_max * SILENT_AFTER,
@@ -127,6 +136,9 @@ impl Purger {
             {
                 return;
             }
+            if self.is_snapshot_due() {
+                self.snapshot().await;
+            }
             if erased_at.elapsed() >= self.erase_interval {
                 self.expired = erased.0;
                 let applied = *self.machine.applied().borrow();
@@ -139,6 +151,28 @@ impl Purger {
                 erased_at = Instant::now();
             }
         }
+    }
+
+    fn is_snapshot_due(&self) -> bool {
+        if self.snapshot_factor == 1 {
+            return false;
+        }
+        let (ordered_at, ordered) = self.last_snapshot;
+        let newest = self.machine.newest().map_or(0, |it| it.index()).max(ordered);
+        let intervals = self.machine.applied().borrow().saturating_sub(newest) / self.kept;
+        intervals >= self.snapshot_factor || (intervals > 0 && ordered_at.elapsed() >= SNAPSHOT_SPACING)
+    }
+
+    /// Orders a snapshot. `apply` waits while that flushes the write buffers, so large ones are flushed beforehand.
+    async fn snapshot(&mut self) -> bool {
+        if self.snapshot_factor > 1 {
+            let state = self.machine.state();
+            if let Err(error) = self.blocking.run(move || state.flush()).await {
+                tracing::warn!(%error, "failed to flush the metadata before a snapshot");
+            }
+        }
+        self.last_snapshot = (Instant::now(), *self.machine.applied().borrow());
+        self.raft.trigger().snapshot().await.is_ok()
     }
 
     /// The last entry to purge, if it is time for that.
@@ -218,14 +252,14 @@ impl Purger {
 
     /// Rewrites the files that may hold purged entries or deleted rows of moves, then replaces the snapshot, which shares
     /// files with the state. `false` if that has to wait, because it takes disk space.
-    async fn erase(&self, purged: u64) -> bool {
+    async fn erase(&mut self, purged: u64) -> bool {
         let (log, state, dir) = (self.log.clone(), self.machine.state(), self.dir.clone());
         let rewritten = self.blocking.run(move || {
             let free = || rocks::free_bytes(&dir);
             Ok(log.erase_through(purged, free())? && state.erase_moves(free())?)
         });
         match rewritten.await {
-            Ok(is_done) => is_done && self.raft.trigger().snapshot().await.is_ok(),
+            Ok(is_done) => is_done && self.snapshot().await,
             Err(error) => {
                 tracing::warn!(%error, "failed to compact the metadata files; will retry");
                 false

@@ -1,4 +1,4 @@
-//! The disk space that a database takes beyond its data.
+//! The memory and disk space that a database takes beyond its data.
 //!
 //! RocksDB preallocates each write-ahead log to the size of its write buffer. That keeps the metadata writable for a while
 //! on a volume that another program has filled. But the usual size would take a third of a volume of 200 MiB.
@@ -11,12 +11,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 const MIB: u64 = 1 << 20;
 
-static MEMORY_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
+/// The size of a block cache and of a write buffer, unless the node's memory decides otherwise.
+const USUAL_BYTES: usize = 32 << 20;
+/// Bounds the replay of the state's write-ahead logs after a crash.
+const STATE_BUFFER_BYTES_MAX: usize = 128 << 20;
+
+static MEMORY_MAX: AtomicUsize = AtomicUsize::new(USUAL_BYTES);
 
 /// Each database that this process opens from now on takes at most `bytes` for its block cache, and as many for its write
 /// buffers and for cached streams. It is for the program to call, once: memory is limited per process.
 pub fn limit_memory(bytes: usize) {
     MEMORY_MAX.store(bytes, Ordering::Relaxed);
+}
+
+/// The caches and write buffers of the log and the state together, after [`limit_memory`] with `bytes`.
+pub fn total_memory(bytes: usize) -> usize {
+    2 * bytes.min(USUAL_BYTES) + bytes + bytes.min(STATE_BUFFER_BYTES_MAX)
 }
 
 /// `bytes`, or less if [`limit_memory`] says so.
@@ -27,6 +37,8 @@ pub fn within_memory(bytes: usize) -> usize {
 /// Sizes for one database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Footprint {
+    /// Memory for blocks of table files, including their filters and indexes.
+    pub cache_bytes: usize,
     /// Memory for writes that are not in table files yet.
     pub write_buffer_bytes: usize,
     /// Write-ahead logs larger than this together make the oldest family flush.
@@ -35,24 +47,48 @@ pub struct Footprint {
 
 impl Footprint {
     /// For a database whose files are in memory, where they take less room than the write buffer's rows.
-    pub const IN_MEMORY: Self = Self {
-        write_buffer_bytes: 16 << 20,
-        wal_bytes_max: 16 * MIB,
-    };
+    pub fn in_memory() -> Self {
+        Self {
+            cache_bytes: within_memory(USUAL_BYTES),
+            write_buffer_bytes: within_memory(16 << 20),
+            wal_bytes_max: 16 * MIB,
+        }
+    }
 
     /// For a database in this directory, which need not exist yet.
     pub fn at(database: &Path) -> Self {
+        Self::with_memory(database, within_memory(USUAL_BYTES))
+    }
+
+    /// The same for the state, which grows with the streams and so gains from more memory.
+    pub fn of_state(database: &Path) -> Self {
+        Self::with_memory(database, within_memory(usize::MAX))
+    }
+
+    /// How many times as many entries as usual may pass between snapshots. Each snapshot flushes the write buffers, so
+    /// large ones would never fill otherwise.
+    pub fn snapshot_factor(self) -> u64 {
+        if self.write_buffer_bytes > USUAL_BYTES {
+            self.write_buffer_bytes as u64 / (8 * MIB)
+        } else {
+            1
+        }
+    }
+
+    fn with_memory(database: &Path, memory: usize) -> Self {
         let volume = database
             .ancestors()
             .find_map(|path| rustix::fs::statvfs(path).ok());
         let bytes = volume.map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
-        Self::on_volume(bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX))
+        Self::on_volume(bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX), memory)
     }
 
     /// Both databases together grow by at most half of the node's default disk reserve.
-    fn on_volume(bytes: u64) -> Self {
+    fn on_volume(bytes: u64, memory: usize) -> Self {
+        let buffer = (bytes / 128).clamp(2 * MIB, STATE_BUFFER_BYTES_MAX as u64) as usize;
         Self {
-            write_buffer_bytes: (bytes / 128).clamp(2 * MIB, 32 * MIB) as usize,
+            cache_bytes: memory,
+            write_buffer_bytes: buffer.min(memory),
             wal_bytes_max: (bytes / 64).clamp(4 * MIB, 256 * MIB),
         }
     }
@@ -90,14 +126,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_small_volumes_get_small_buffers() {
-        assert_eq!(Footprint::on_volume(200 * MIB).write_buffer_bytes, 2 << 20);
-        let usual = Footprint {
-            write_buffer_bytes: 32 << 20,
-            wal_bytes_max: 256 * MIB,
-        };
-        assert_eq!(Footprint::on_volume(16 << 30), usual);
-        assert_eq!(Footprint::on_volume(u64::MAX), usual);
+    fn large_buffers_and_rare_snapshots_need_both_memory_and_disk_space() {
+        for (volume_mib, memory_mib, buffer_mib, wal_mib, factor) in [
+            (200, 256, 2, 4, 1),
+            (4096, 256, 32, 64, 1),
+            (1 << 20, 4, 4, 256, 1),
+            (1 << 20, 64, 64, 256, 8),
+            (1 << 20, 1024, 128, 256, 16),
+        ] {
+            let expected = Footprint {
+                cache_bytes: memory_mib << 20,
+                write_buffer_bytes: buffer_mib << 20,
+                wal_bytes_max: wal_mib * MIB,
+            };
+            assert_eq!(Footprint::on_volume(volume_mib * MIB, memory_mib << 20), expected);
+            assert_eq!(expected.snapshot_factor(), factor);
+        }
     }
 
     #[test]

@@ -237,7 +237,7 @@ impl Machine {
         View::take(self.state(), self.incoming("built")?)
     }
 
-    /// Makes a snapshot of the state as it is now. Blocks.
+    /// Makes a snapshot of the state as it is now. No entry may be applied meanwhile. Blocks.
     pub fn build(&self) -> Result<OfferedSnapshot, StoreError> {
         self.build_of(&self.view()?)
     }
@@ -299,7 +299,7 @@ impl Machine {
         let before = Memo::new(&*state);
         let mut txn = Txn::new(&before);
         let mut answers = Vec::with_capacity(entries.len());
-        for entry in entries {
+        for (number, entry) in entries.iter().enumerate() {
             let at = position_of(&entry.log_id);
             let (answer, members) = match &entry.payload {
                 EntryPayload::Blank => (None, None),
@@ -324,7 +324,10 @@ impl Machine {
             if entries.len() > 2 && planted(Bug::EntryDropped) {
                 txn = Txn::new(&before);
             }
-            advance(&mut txn, at, members)?;
+            // This rewrites the whole membership, so it is done only where the row changes or is read.
+            if members.is_some() || entries.get(number + 1).is_none_or(reads_all_rows) {
+                advance(&mut txn, at, members)?;
+            }
             answers.push(answer);
         }
         let began = Instant::now();
@@ -393,6 +396,10 @@ impl Machine {
             )),
         }
     }
+}
+
+fn reads_all_rows(entry: &Entry) -> bool {
+    matches!(entry.payload, EntryPayload::Normal(Command::CompareState(_)))
 }
 
 fn is_sum(entry: &Entry) -> bool {

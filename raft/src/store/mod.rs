@@ -36,6 +36,7 @@ pub(crate) mod state;
 pub mod sums;
 mod tail;
 
-pub use self::footprint::limit_memory;
+pub(crate) use self::footprint::Footprint;
+pub use self::footprint::{limit_memory, total_memory};
 
 pub use self::dir::write_durably;

@@ -5,14 +5,15 @@ use std::path::Path;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::Family;
 use rocksdb::{
-    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, DBRecoveryMode, Env, LogLevel, Options, ReadOptions,
+    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily,
+    ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, DBRecoveryMode, Env, LogLevel, Options,
+    ReadOptions,
 };
 
-use crate::store::footprint::{Footprint, release_preallocated, within_memory};
+use crate::store::footprint::{Footprint, release_preallocated};
 
-/// Memory for blocks of table files, per database.
-const CACHE_BYTES: usize = 32 << 20;
+/// RocksDB's manifest grows with every flush until it is rewritten, and each snapshot copies it.
+const MANIFEST_BYTES_MAX: usize = 4 << 20;
 /// Free space that a rewrite of files leaves alone: a write that fails for lack of space ends the member.
 const REWRITE_RESERVE: u64 = 128 << 20;
 /// Families whose write buffers have a Bloom filter: a new stream looks up several keys in them that do not exist.
@@ -26,9 +27,10 @@ fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     options.create_missing_column_families(true);
     options.set_wal_recovery_mode(recovery);
     options.set_paranoid_checks(true);
-    options.set_db_write_buffer_size(within_memory(footprint.write_buffer_bytes));
+    options.set_db_write_buffer_size(footprint.write_buffer_bytes);
     options.set_max_total_wal_size(footprint.wal_bytes_max);
-    options.set_manifest_preallocation_size(footprint.write_buffer_bytes / 8);
+    options.set_manifest_preallocation_size(MANIFEST_BYTES_MAX.min(footprint.write_buffer_bytes / 8));
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
     options.set_max_background_jobs(2);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
@@ -42,14 +44,18 @@ fn family_options(name: &str, cache: &Cache, footprint: Footprint) -> Options {
     table.set_block_cache(cache);
     table.set_bloom_filter(10.0, false);
     table.set_format_version(5);
+    // Partitions live in the block cache. Whole filters and indexes would take memory in proportion to the streams.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
     // Each family that is written to takes one block at least, and all of them share the write buffer.
-    options.set_arena_block_size(within_memory(footprint.write_buffer_bytes) / 32);
+    options.set_arena_block_size((footprint.write_buffer_bytes / 32).min(1 << 20));
     if FILTERED.iter().any(|family| family.name() == name) {
         // The filter's size is given as a part of the family's own limit, which the shared one undercuts.
-        let filter_bytes = within_memory(footprint.write_buffer_bytes) / 256;
+        let filter_bytes = footprint.write_buffer_bytes / 256;
         options.set_write_buffer_size(FAMILY_BUFFER_BYTES);
         options.set_memtable_prefix_bloom_ratio(filter_bytes as f64 / FAMILY_BUFFER_BYTES as f64);
         options.set_memtable_whole_key_filtering(true);
@@ -62,7 +68,7 @@ fn family_options(name: &str, cache: &Cache, footprint: Footprint) -> Options {
 }
 
 fn families(names: &[&'static str], footprint: Footprint) -> Vec<ColumnFamilyDescriptor> {
-    let cache = Cache::new_lru_cache(within_memory(CACHE_BYTES));
+    let cache = Cache::new_lru_cache(footprint.cache_bytes);
     ["default"]
         .iter()
         .chain(names)
@@ -73,8 +79,26 @@ fn families(names: &[&'static str], footprint: Footprint) -> Vec<ColumnFamilyDes
 /// Opens or creates a database with these column families. A family that exists and is not named is an error: a later
 /// release wrote it. `recovery` says what becomes of write-ahead logs that are torn or damaged.
 pub fn open(path: &Path, names: &[&'static str], recovery: DBRecoveryMode) -> Result<DB, StoreError> {
+    open_with(path, names, recovery, Footprint::at(path))
+}
+
+/// The same for the state.
+pub fn open_state(path: &Path, names: &[&'static str]) -> Result<DB, StoreError> {
+    open_with(
+        path,
+        names,
+        DBRecoveryMode::PointInTime,
+        Footprint::of_state(path),
+    )
+}
+
+fn open_with(
+    path: &Path,
+    names: &[&'static str],
+    recovery: DBRecoveryMode,
+    footprint: Footprint,
+) -> Result<DB, StoreError> {
     release_preallocated(path).map_err(|error| StoreError::io("release preallocated space", error))?;
-    let footprint = Footprint::at(path);
     DB::open_cf_descriptors(&options(recovery, footprint), path, families(names, footprint))
         .map_err(|error| StoreError::io("open database", error))
 }
@@ -85,10 +109,8 @@ pub fn open_in_memory(names: &[&'static str]) -> Result<DB, StoreError> {
     // environment cannot list "/", but takes this for an ordinary name.
     const PATH: &str = "/.";
     let failed = |error: rocksdb::Error| StoreError::io("open database in memory", error);
-    let footprint = Footprint::IN_MEMORY;
+    let footprint = Footprint::in_memory();
     let mut options = options(DBRecoveryMode::PointInTime, footprint);
-    // The manifest grows with every flush until it is rewritten, by default only at 1 GiB.
-    options.set_max_manifest_file_size(4 << 20);
     options.set_env(&Env::mem_env().map_err(failed)?);
     DB::open_cf_descriptors(&options, PATH, families(names, footprint)).map_err(failed)
 }

@@ -11,11 +11,9 @@ use millrace_metadata::state::kv::{Pair, Read};
 use millrace_metadata::state::table::{AppliedTable, ReadTable};
 use millrace_metadata::state::txn::Changes;
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{
-    ColumnFamily, DB, DBIteratorWithThreadMode, DBRecoveryMode, Direction, IteratorMode, ReadOptions,
-    WriteBatch,
-};
+use rocksdb::{ColumnFamily, DB, DBIteratorWithThreadMode, Direction, IteratorMode, ReadOptions, WriteBatch};
 
+use crate::store::costs::{ROWS_READ, ROWS_WRITTEN};
 use crate::store::heads::{Added, Heads};
 use crate::store::lookups::{Lookups, Outdated};
 use crate::store::{rocks, tail};
@@ -40,7 +38,7 @@ impl StateDb {
     /// torn or damaged, is applied again from the log, or comes from a snapshot.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         tail::logs(path)?.iter().try_for_each(tail::Log::cut)?;
-        let db = rocks::open(path, &family_names(), DBRecoveryMode::PointInTime)?;
+        let db = rocks::open_state(path, &family_names())?;
         Ok(Self::over(db, path))
     }
 
@@ -59,7 +57,7 @@ impl StateDb {
     /// Creates an empty state in `path`, which must not exist and is deleted when the state is dropped.
     pub fn disposable(path: &Path, lock: File) -> Result<Self, StoreError> {
         Ok(Self {
-            db: Some(rocks::open(path, &family_names(), DBRecoveryMode::PointInTime)?),
+            db: Some(rocks::open_state(path, &family_names())?),
             path: path.to_owned(),
             obsolete: AtomicBool::new(true),
             durable: false,
@@ -83,6 +81,7 @@ impl StateDb {
 
     /// Writes a batch. After a crash it is there as a whole or not at all, and no later batch is there without it.
     pub fn commit(&self, changes: Changes) -> Result<(), StoreError> {
+        ROWS_WRITTEN.add(changes.len());
         let outdated = Outdated::by(&changes);
         let added = Added::by(&changes);
         let mut batch = WriteBatch::default();
@@ -112,6 +111,15 @@ impl StateDb {
         self.db()
             .flush_wal(true)
             .map_err(|error| StoreError::io("sync state", error))
+    }
+
+    /// Writes the write buffers to table files, while commits go on. Blocks.
+    pub fn flush(&self) -> Result<(), StoreError> {
+        for name in family_names() {
+            let flushed = self.db().flush_cf(rocks::family(self.db(), name)?);
+            flushed.map_err(|error| StoreError::io("flush state", error))?;
+        }
+        Ok(())
     }
 
     /// Writes a consistent copy to `to`, which must not exist.
@@ -181,6 +189,7 @@ fn family_names() -> [&'static str; Family::ALL.len()] {
 impl Read for StateDb {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let family = rocks::family(self.db(), family.name())?;
+        ROWS_READ.add(1);
         self.db()
             .get_cf(family, key)
             .map_err(|error| StoreError::io("read state", error))
@@ -208,6 +217,7 @@ pub struct Moment<'a> {
 impl Read for Moment<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let family = rocks::family(self.db, family.name())?;
+        ROWS_READ.add(1);
         self.snapshot
             .get_cf(family, key)
             .map_err(|error| StoreError::io("read state", error))
@@ -262,9 +272,11 @@ fn scan<'a>(
     let family = rocks::family(db, family.name())?;
     let mode = IteratorMode::From(from, Direction::Forward);
     let rows = iterate(family, rocks::ordered(end), mode).take(limit);
-    rows.map(|row| match row {
+    let rows = rows.map(|row| match row {
         Ok((key, value)) => Ok((key.into_vec(), value.into_vec())),
         Err(error) => Err(StoreError::io("read state", error)),
-    })
-    .collect()
+    });
+    let rows: Vec<Pair> = rows.collect::<Result<_, _>>()?;
+    ROWS_READ.add(rows.len().max(1));
+    Ok(rows)
 }

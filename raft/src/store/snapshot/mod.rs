@@ -160,15 +160,22 @@ impl Snapshot {
 /// The state at one moment, of which a snapshot can be made.
 pub(crate) struct View {
     state: Arc<StateDb>,
+    version: Version,
+    applied: Applied,
     /// Its files. They are deleted with this, unless they have become a snapshot's.
     part: PathBuf,
 }
 
 impl View {
     /// Takes the state as it is now. `part` must not exist. Blocks, for as long as it takes to write what the state has in
-    /// memory alone.
+    /// memory alone. No entry may be applied meanwhile.
     pub(crate) fn take(state: Arc<StateDb>, part: PathBuf) -> Result<Self, StoreError> {
-        let view = Self { state, part };
+        let view = Self {
+            version: state.version()?,
+            applied: state.applied()?,
+            state,
+            part,
+        };
         view.state.checkpoint(&view.part)?;
         Ok(view)
     }
@@ -177,10 +184,9 @@ impl View {
     pub(crate) fn complete(&self, snapshots: &Path) -> Result<Arc<Snapshot>, StoreError> {
         // Entries that a snapshot has may go from the log.
         self.state.sync()?;
-        let (version, applied) = look_into(&self.part)?;
         let manifest = Manifest {
-            version,
-            applied,
+            version: self.version,
+            applied: self.applied.clone(),
             files: list_files(&self.part)?,
         };
         Snapshot::complete(&self.part, manifest, snapshots)

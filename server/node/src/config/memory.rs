@@ -1,7 +1,8 @@
 //! The setting `memory`: divides one amount among the node's caches, buffers and budgets.
 //!
 //! Each gets a share, stated here for 256 MiB and proportional otherwise. A share is never below what the largest legal
-//! request needs, and never above the default without a limit, except for the page cache of a remote store.
+//! request needs, and never above the default without a limit, except for the caches of a remote store and of the
+//! metadata.
 
 use std::fmt;
 
@@ -88,9 +89,15 @@ pub struct MemoryConfig {
     pub limit: Option<MemoryLimit>,
     pub clients: Sizes,
     pub buffers: Buffers,
-    /// For the block cache of each metadata database, and as much for its write buffers. `None`: their defaults.
-    pub database_bytes: Option<usize>,
     pub warnings: Vec<String>,
+}
+
+impl MemoryConfig {
+    /// The most for the block cache of a metadata database, and for its write buffers.
+    pub fn database_bytes(&self) -> usize {
+        let share = |limit: MemoryLimit| limit.share(4) + limit.bytes.saturating_sub(1024 * MIB) / 32;
+        self.limit.map_or(256 * MIB, share).clamp(2 * MIB, 1024 * MIB) as usize
+    }
 }
 
 /// Replaces the defaults in `config` by their shares. `given` names the fields of the settings that were set.
@@ -203,7 +210,6 @@ pub(super) fn divide(
     }
     config.memory.clients = clients(limit);
     config.memory.buffers = buffers(limit);
-    config.memory.database_bytes = Some(limit.fit(4, 2 * MIB, usize::MAX));
     warn_of_excess(config, limit, &excess);
     Ok(())
 }
@@ -253,11 +259,7 @@ fn planned(config: &NodeConfig) -> u64 {
     ];
     let mut unflushed = 0;
     if !config.is_cache() {
-        let MemoryConfig {
-            clients,
-            database_bytes,
-            ..
-        } = &config.memory;
+        let clients = &config.memory.clients;
         parts.extend([
             clients.unread,
             clients.requests,
@@ -268,8 +270,7 @@ fn planned(config: &NodeConfig) -> u64 {
             config.recent_bytes,
             // For chunks and for segments.
             2 * config.read_ahead_bytes,
-            // Two databases, each with a cache and write buffers.
-            4 * database_bytes.unwrap_or(0).min(32 << 20),
+            millrace_raft::store::total_memory(config.memory.database_bytes()),
         ]);
         unflushed = FLUSHES_HELD * config.flush.bytes * channels_expected(config);
     }

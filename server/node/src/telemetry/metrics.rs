@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use millrace_raft::group::{CommandCost, Meta, Role};
+use millrace_raft::group::{CommandCost, Meta, ROWS_READ, ROWS_WRITTEN, Role};
 use millrace_server_base::env::Env;
 use millrace_server_base::metrics::{Registry, Samples};
 use millrace_server_protocols::web::Exposition;
@@ -66,6 +66,10 @@ fn register_group(meta: &Meta, registry: &mut Registry) {
     group.seconds("raft_apply_write_seconds", help, |meta| {
         meta.apply_costs().writing
     });
+    let help = "Rows of the metadata that this process read; a lookup that finds nothing counts as one";
+    group.counter("raft_rows_read", help, |_| ROWS_READ.get());
+    let help = "Rows of the metadata that this process wrote or deleted";
+    group.counter("raft_rows_written", help, |_| ROWS_WRITTEN.get());
     let help = "Current Raft term of the metadata group";
     group.gauge("raft_term", help, |meta| meta.metrics().term);
     let help = "1 if this node considers itself the leader of the metadata group, otherwise 0";
