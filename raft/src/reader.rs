@@ -170,6 +170,7 @@ at_one_moment! {
     segment_objects(channel: Option<ChannelId>, after: Option<SegmentObjectId>, limit: usize)
         -> Vec<SegmentObjectRecord>;
     streams_after(after: Option<StreamId>, limit: usize) -> Vec<StreamRecord>;
+    long_streams_after(segments: u64, after: Option<StreamId>, limit: usize) -> Vec<StreamRecord>;
     usage(basin: Option<&BasinName>, minutes: Range<u32>) -> Vec<(u32, UsageRow)>;
     is_used(basin: &BasinName, minutes: Range<u32>) -> bool;
     stored(holder: &Holder) -> Readings;
@@ -197,7 +198,7 @@ macro_rules! polled {
 
 polled! {
     deleting_basins() -> Vec<DeletingBasinRecord>;
-    deleting_streams(after: Option<DeletingCursor>, limit: usize) -> Vec<DeletingStreamRecord>;
+    deleting_streams(after: Option<DeletingStream>, limit: usize) -> Vec<DeletingStream>;
     dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
     trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
     has_expired_access_tokens(now_ms: u64) -> bool;

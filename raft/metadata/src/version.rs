@@ -100,12 +100,20 @@ features! {
     /// Every node accepts SSE event IDs that identify their stream.
     TaggedEventIds since 4,
 
+    /// One entry can expire the records of many streams, or delete or close many streams.
+    BatchedEndings since 5,
     /// One entry can renew the TTLs of many streams.
     BatchedRenewals since 5,
     /// A deleted stream counts toward its basin's limit while forks hold its name.
     CountedForkSources since 5,
+    /// The stream index lists the streams with many segments.
+    IndexedLongStreams since 5,
     /// Ensuring a stream without a retention policy does not shorten the retention of its records.
     KeptRetention since 5,
+    /// Changes to a large table of producers have a row of their own.
+    ProducerChanges since 5,
+    /// The metadata records which objects compaction has sorted.
+    RecordedSorting since 5,
     /// The metadata records when the cluster was available.
     RecordedUptime since 5,
     /// Any stream can get a new offset tag, also by a repair.

@@ -3,7 +3,7 @@
 //! ```text
 //!  append ─► log/ (unsynced) ─► flusher: one sync for all that wait ─► reported as stored
 //!  commit ─► machine: apply a batch ─► state-N/ (unsynced) ─► answers
-//!            every 20,000 entries   ─► snapshots/ (checkpoint of the state) ─► older entries may go
+//!            20,000 entries or more ─► snapshots/ (checkpoint of the state) ─► older entries may go
 //! ```
 //!
 //! - `log` holds vote and log in one database, so that their writes keep their order. A vote is synced before it

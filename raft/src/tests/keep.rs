@@ -144,7 +144,9 @@ fn deleting_basin(model: &Model) -> Option<BasinId> {
 
 fn deleting(model: &Model, which: impl Fn(&StreamRecord) -> bool) -> Vec<StreamId> {
     let deleting = model.view().deleting_streams(None, usize::MAX).unwrap();
-    let streams = deleting.into_iter().map(|deleting| deleting.stream);
+    let streams = deleting
+        .into_iter()
+        .map(|deleting| model.by_id(deleting.stream.0));
     streams.filter(which).map(|stream| stream.id).collect()
 }
 

@@ -113,19 +113,24 @@ impl Flush<'_> {
         }
     }
 
-    /// In order of their ids, not by channel: a stream that moves meanwhile is still met.
+    /// Reads all channels at one moment, so that a stream that moves meanwhile is still met.
     async fn active_streams(&self) -> Result<Vec<Pending>, BackupError> {
-        let (mut active, mut after) = (Vec::new(), None);
-        loop {
-            let state = self.cell.meta.state();
-            let page = self.blocking.run(move || state.streams_after(after, PAGE));
-            let page = page.await?;
-            let Some(last) = page.last() else {
-                return Ok(active);
-            };
-            after = Some(last.id);
-            active.extend(page.iter().filter_map(Pending::of));
-        }
+        let state = self.cell.meta.state();
+        let open = self.blocking.run(move || {
+            state.at_once(|view| {
+                let mut open = Vec::new();
+                for channel in view.channels()?.into_iter().map(|it| it.channel) {
+                    let streams = view.open_streams(channel, usize::MAX)?;
+                    open.extend(streams.into_iter().map(|stream| Pending {
+                        stream,
+                        channel,
+                        tail: None,
+                    }));
+                }
+                Ok(open)
+            })
+        });
+        self.still_pending(open.await?).await
     }
 
     async fn still_pending(&self, pending: Vec<Pending>) -> Result<Vec<Pending>, BackupError> {

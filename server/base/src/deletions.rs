@@ -1,7 +1,7 @@
 //! The causes of deletions, and their metric.
 
 use async_trait::async_trait;
-use millrace_metadata::command::{DeleteEmptyStream, ExpireStream};
+use millrace_metadata::command::DeleteDueStreams;
 use millrace_metadata::query::StreamRecord;
 use millrace_raft::error::MetaError;
 
@@ -64,7 +64,6 @@ impl Deletions {
 /// Commits the deletions that no client asked for, and records them in the audit log and the metric.
 #[async_trait]
 pub trait StreamDeleter: Send + Sync {
-    async fn delete_expired(&self, stream: &StreamRecord, command: ExpireStream) -> Result<(), MetaError>;
-
-    async fn delete_empty(&self, stream: &StreamRecord, command: DeleteEmptyStream) -> Result<(), MetaError>;
+    /// `streams` includes all that the command names. Works at every cluster version. A refused deletion is no error.
+    async fn delete_due(&self, streams: &[StreamRecord], command: DeleteDueStreams) -> Result<(), MetaError>;
 }

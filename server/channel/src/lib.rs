@@ -24,6 +24,7 @@ pub mod chunk_reader;
 pub mod claims;
 mod closing;
 pub mod cut_mark;
+mod deleted;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixture;
 pub mod flush;

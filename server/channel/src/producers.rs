@@ -34,6 +34,16 @@ impl ProducerState {
         &self.assigned
     }
 
+    pub fn heap_bytes(&self) -> usize {
+        let unflushed = self.unflushed.as_ref().map_or(0, |it| it.entries.capacity());
+        (self.assigned.entries.capacity() + unflushed) * size_of::<ProducerEntry>()
+    }
+
+    /// See [`UnknownProducers::is_waiting`].
+    pub fn awaits_repetition(&self, now: Instant) -> bool {
+        self.unknown.is_waiting(now)
+    }
+
     /// The producer's entry, if this request of it is stored.
     pub fn stored(&self, request: &Producer) -> Option<&ProducerEntry> {
         let known = self.assigned.get(request.key)?;

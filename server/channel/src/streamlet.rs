@@ -274,6 +274,16 @@ impl Streamlet {
         self.has_first_append && self.assigned.seq_num == 0
     }
 
+    pub fn producer_bytes(&self) -> usize {
+        self.producers.as_ref().map_or(0, |it| it.heap_bytes())
+    }
+
+    pub fn awaits_producer(&self, now: Instant) -> bool {
+        self.producers
+            .as_ref()
+            .is_some_and(|it| it.awaits_repetition(now))
+    }
+
     fn assigned_producers(&self) -> Option<Box<Producers>> {
         self.producers.as_ref().map(|it| Box::new(it.assigned().clone()))
     }

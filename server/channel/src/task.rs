@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::append_queue::AppendQueue;
 use super::brought::Brought;
+use super::deleted::{self, Deleted};
 use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
 use super::legacy::moving::{Decided, Moving};
@@ -127,6 +128,7 @@ pub struct Waiting {
     arriving: Vec<Request>,
     jobs: JoinSet<JobDone>,
     pub(super) resting: Resting,
+    pub(super) deleted: Deleted,
 }
 
 impl Waiting {
@@ -181,6 +183,8 @@ pub(super) enum JobDone {
     },
     /// [`JobDone::Look`] for a group of idle streams.
     Rested(Vec<StreamId>),
+    /// A group of deleted streams is closed.
+    Closed,
     /// The group has decided the move under way.
     Moved(Decided),
     /// A speculative move out of this channel has made progress.
@@ -585,7 +589,7 @@ impl ChannelTask {
             epoch,
         };
         self.waiting.park(stream, requests, async move {
-            close_streamlet(meta, command).await;
+            deleted::close(&meta, command.into()).await;
             JobDone::Refuse {
                 stream,
                 refusal: Refusal::Deleting,
@@ -601,6 +605,7 @@ impl ChannelTask {
                 refuse_all(self.waiting.parked.remove(&stream).unwrap_or_default(), &refusal);
             }
             JobDone::Rested(streams) => self.group_rested(streams, now),
+            JobDone::Closed => self.close_next_group(),
             JobDone::Moved(decided) => return self.move_decided(decided, now),
             JobDone::Departure(ticket, progress) => return self.departure_progressed(ticket, progress, now),
             JobDone::Arrival(stream, verdict) => return self.arrival_decided(stream, verdict, now),
@@ -660,16 +665,7 @@ impl ChannelTask {
                     drop(reply.send(answer));
                 }
                 Effect::Read(reply, answer) => drop(reply.send(answer)),
-                Effect::Closed { stream, streamlet } => {
-                    let (meta, channel, epoch) = (self.meta.clone(), self.id, self.epoch);
-                    let command = CloseStreamlet {
-                        stream,
-                        streamlet,
-                        channel,
-                        epoch,
-                    };
-                    self.waiting.jobs.spawn(close_streamlet(meta, command));
-                }
+                Effect::Closed { stream, streamlet } => self.close_deleted(stream, streamlet),
             }
         }
     }
@@ -815,15 +811,7 @@ impl ChannelTask {
     /// Closes streamlets of streams that were already being deleted when the channel was taken over.
     pub fn close_leftovers(&mut self, leftovers: Vec<(StreamId, StreamletId)>) {
         for (stream, streamlet) in leftovers {
-            let command = CloseStreamlet {
-                stream,
-                streamlet,
-                channel: self.id,
-                epoch: self.epoch,
-            };
-            self.waiting
-                .jobs
-                .spawn(close_streamlet(self.meta.clone(), command));
+            self.close_deleted(stream, streamlet);
         }
     }
 }
@@ -896,18 +884,5 @@ async fn activate(meta: &Meta, stream: StreamId, channel: ChannelId) -> JobDone 
             stream,
             refusal: Refusal::Metadata(error.to_string()),
         },
-    }
-}
-
-async fn close_streamlet(meta: Meta, command: CloseStreamlet) -> JobDone {
-    loop {
-        match meta.propose(command.clone()).await {
-            Ok(()) => return JobDone::Nothing,
-            Err(error) if error.retryable() => tokio::time::sleep(RETRY_PAUSE).await,
-            Err(error) => {
-                tracing::warn!(stream = %command.stream, %error, "failed to close a deleted stream");
-                return JobDone::Nothing;
-            }
-        }
     }
 }

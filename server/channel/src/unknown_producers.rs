@@ -58,6 +58,11 @@ impl UnknownProducers {
         }
     }
 
+    /// Whether a producer may still repeat its request. Its wait would start again if the stream became dormant.
+    pub fn is_waiting(&self, now: Instant) -> bool {
+        self.0.values().any(|it| now < it.last_seen + ABANDONED_AFTER)
+    }
+
     pub fn remove(&mut self, request: &Producer) {
         self.0.remove(&(request.key, request.epoch));
     }

@@ -43,7 +43,7 @@ struct Source {
     /// It was asked for since [`Candidates::forget_unused`].
     is_used: bool,
     objects: BTreeMap<SegmentObjectId, SegmentObjectRecord>,
-    /// Interleaved objects that were sorted, or that sorting would not improve.
+    /// Interleaved objects that were sorted, or that sorting would not improve, until their rows say so.
     sorted: BTreeSet<SegmentObjectId>,
 }
 
@@ -251,6 +251,7 @@ mod tests {
                 live_bytes: mib << 20,
                 packed_runs: 0,
                 packed_bytes: 0,
+                sorted: false,
                 committed_at_ms: 1,
                 dead_at_ms: None,
             })

@@ -16,8 +16,10 @@ use async_trait::async_trait;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::segment::SegmentObjectId;
+use millrace_metadata::command::MarkSorted;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{SegmentObjectRecord, heir};
+use millrace_metadata::version::Feature;
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::interleaved::{self, Interleaved, Span};
@@ -316,6 +318,13 @@ impl Compaction {
             sleep(pause_after(sorted.bytes)).await;
         }
         tracing::debug!(%channel, objects = chosen.len(), bytes, replaced, "sorted objects by stream");
+        let meta = &self.compactor.meta;
+        if walk.is_complete() && meta.version()?.has(Feature::RecordedSorting) {
+            meta.propose(MarkSorted {
+                objects: chosen.to_vec(),
+            })
+            .await?;
+        }
         for object in chosen {
             self.candidates.set_sorted(*object);
         }
@@ -360,7 +369,52 @@ mod tests {
     use millrace_wal::{Frame, ReadRange, ZoneStore};
 
     use super::*;
-    use millrace_server_stores::fixture::{CHANNEL, Fixture};
+    use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE};
+
+    fn compactor(fixture: &Fixture, small_bytes: u64) -> Compactor {
+        Compactor {
+            env: Env::system(),
+            meta: fixture.cell.meta.clone(),
+            to: SegmentTarget {
+                store: fixture.store.clone(),
+                object_bytes: 64 << 20,
+                space: Default::default(),
+            },
+            cache: fixture.chains().cache,
+            small_bytes,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_next_owner_does_not_examine_sorted_objects_again() {
+        let (fixture, small_bytes) = (Fixture::new().await, 512);
+        let meta = &fixture.cell.meta;
+        fixture.finalize().await;
+        let streams = fixture.create_streams(1000..1032, StreamConfig::default()).await;
+        for first in 0..8 {
+            let some: Vec<_> = streams[first..].iter().step_by(8).copied().collect();
+            let object = fixture.flush_one_record_each(&some).await;
+            fixture
+                .store
+                .upload(&object.id.to_string(), &object.payload)
+                .await
+                .unwrap();
+        }
+        for candidates in [8, 0] {
+            let mut compaction = Compaction::new(
+                Channels::new(NODE, meta.clone(), None),
+                compactor(&fixture, small_bytes),
+                MostlyTrimmed::new(0, Duration::ZERO),
+                Duration::ZERO,
+            );
+            compaction.candidates.refresh(&[CHANNEL], false).unwrap();
+            assert_eq!(compaction.candidates.of(&[CHANNEL]).len(), candidates);
+            compaction
+                .merge(CHANNEL, fixture.channel().epoch, &Round::default())
+                .await
+                .unwrap();
+        }
+    }
 
     /// The flushes of earlier releases wrote such objects.
     #[tokio::test]
@@ -374,17 +428,7 @@ mod tests {
             .upload(&old.id.to_string(), &old.payload)
             .await
             .unwrap();
-        let compactor = Compactor {
-            env: Env::system(),
-            meta: fixture.cell.meta.clone(),
-            to: SegmentTarget {
-                store: fixture.store.clone(),
-                object_bytes: 64 << 20,
-                space: Default::default(),
-            },
-            cache: fixture.chains().cache,
-            small_bytes: 1 << 20,
-        };
+        let compactor = compactor(&fixture, 1 << 20);
         let mut candidates = Candidates::new(compactor.meta.clone(), compactor.small_bytes);
         for (seq, replaced, next) in [(1, most, Some(vec![old.id])), (2, 100, None)] {
             let name = MergeName {

@@ -19,9 +19,7 @@ use async_trait::async_trait;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
-use millrace_metadata::command::{
-    BULK_STREAMS_MAX, MARK_LIMIT_MAX, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams,
-};
+use millrace_metadata::command::{BULK_STREAMS_MAX, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams};
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
@@ -41,11 +39,13 @@ use crate::runner::{BackgroundTask, Round, RoundResult};
 /// Time between two looks for marks.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Steps of marking in one basin before others have their turn.
-const MARKS: usize = 32;
+const MARKS: usize = 128;
+/// Other commands wait while a step is applied.
+const MARKED_PER_STEP: u32 = BULK_STREAMS_MAX as u32;
 /// Pause between these steps, so as not to disturb other work.
 const MARK_PAUSE: Duration = Duration::from_millis(5);
 /// Streams that are read at a time.
-const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
+const PAGE: usize = if cfg!(test) { 2 } else { 2 * BULK_STREAMS_MAX };
 /// Streams that are purged at a time: their commands travel together.
 const PURGES: usize = 64;
 
@@ -99,7 +99,7 @@ impl Deletion {
         for _ in 0..MARKS {
             let command = MarkBasinStreams {
                 basin,
-                limit: MARK_LIMIT_MAX,
+                limit: MARKED_PER_STEP,
                 now_ms: self.env.now_ms(),
             };
             let step = self.meta.propose(command).await?;
@@ -121,11 +121,15 @@ impl Deletion {
         loop {
             let page = self.meta.state().deleting_streams(after, PAGE)?;
             let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.cursor);
+            after = Some(*last);
+            let mut own = Vec::new();
+            for deleting in page.iter().filter(|it| share.has_stream(it.stream)) {
+                own.extend(self.meta.state().stream_by_id(deleting.stream)?);
+            }
             // They are in the order of their marks.
-            let is_last = !self.is_due(&last.stream);
-            let streams = page.into_iter().map(|deleting| deleting.stream);
-            let own = streams.filter(|stream| share.has_stream(stream.id)).collect();
+            let is_last = page.len() < PAGE || own.last().is_some_and(|last| !self.is_due(last));
+            // Decided only here: a stream that becomes due meanwhile waits for the next round's batch.
+            own.retain(|stream| stream.open.is_some() || self.is_due(stream));
             let left = self.purge_together(own).await?;
             stream::iter(left)
                 .map(|stream| self.purge_stream(stream, round))
@@ -135,17 +139,17 @@ impl Deletion {
             if is_last {
                 return Ok(());
             }
+            tokio::task::coop::consume_budget().await;
         }
     }
 
-    /// Purges with a few entries the streams that are due, closed and short. Returns the others.
+    /// Purges with a few entries the streams that are closed and short. Returns the others.
     async fn purge_together(&self, streams: Vec<StreamRecord>) -> Result<Vec<StreamRecord>, MetaError> {
         if !self.meta.version()?.has(Feature::BatchedLifecycle) {
             return Ok(streams);
         }
-        let (ready, mut left): (Vec<_>, Vec<_>) = streams
-            .into_iter()
-            .partition(|stream| stream.open.is_none() && self.is_due(stream));
+        let (ready, mut left): (Vec<_>, Vec<_>) =
+            streams.into_iter().partition(|stream| stream.open.is_none());
         let ids: Vec<_> = ready.iter().map(|stream| stream.id).collect();
         let mut purges = Vec::new();
         for group in ids.chunks(BULK_STREAMS_MAX) {
@@ -165,9 +169,6 @@ impl Deletion {
         if let Some(open) = stream.open {
             self.tell_owner(stream.id, Some(open.channel)).await;
             round.postpone(1);
-            return Ok(());
-        }
-        if !self.is_due(&stream) {
             return Ok(());
         }
         // Nobody adds segments to a stream that is closed and marked.
@@ -235,7 +236,7 @@ mod tests {
     #[tokio::test]
     async fn a_basin_of_more_streams_than_a_step_is_marked_in_one_round() {
         let fixture = Fixture::new().await;
-        fixture.pad_streams(MARK_LIMIT_MAX.into()).await;
+        fixture.pad_streams(MARKED_PER_STEP.into()).await;
         let deletion = delete_basin(&fixture).await;
         deletion.mark_streams(BasinId(1)).await.unwrap();
         assert!(deletion.meta.state().deleting_basins().unwrap()[0].marked);

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::runner::Round;
 
 /// Dropping more segments of a stream than this, or a manifest, is a large job.
-const FEW_SEGMENTS: usize = 8;
+pub const FEW_SEGMENTS: usize = 8;
 /// Large jobs that run at a time. A page of them would hold up `apply`, and so the leases.
 const LARGE_JOBS: usize = 2;
 
@@ -28,15 +28,20 @@ impl<'a> Drops<'a> {
         Self { meta, round, large }
     }
 
+    /// Whether the links for which `goes` holds are a few segments.
+    pub fn is_small(&self, stream: StreamId, goes: impl Fn(&ChainLink) -> bool) -> Result<bool, MetaError> {
+        let mut links = self.meta.state().chain(stream, 0, FEW_SEGMENTS + 1)?;
+        links.retain(goes);
+        Ok(links.len() <= FEW_SEGMENTS && links.iter().all(|link| link.segment().is_some()))
+    }
+
     /// Waits for a permit if dropping the stream's first links is a large job. `goes` says which are affected.
     pub async fn turn(
         &self,
         stream: StreamId,
         goes: impl Fn(&ChainLink) -> bool,
     ) -> Result<Option<SemaphorePermit<'_>>, MetaError> {
-        let mut links = self.meta.state().chain(stream, 0, FEW_SEGMENTS + 1)?;
-        links.retain(goes);
-        if links.len() <= FEW_SEGMENTS && links.iter().all(|link| link.segment().is_some()) {
+        if self.is_small(stream, goes)? {
             return Ok(None);
         }
         Ok(Some(self.large.acquire().await.expect("it is never closed")))

@@ -1,7 +1,7 @@
 //! Builds the stream index and checks it. The leader does both.
 //!
 //! The index tells the other tasks which streams need work, so that they read no others. `apply` keeps it current, but
-//! a cell that reaches version 3, or was restored, has to build it first. The position of the build is in the metadata,
+//! a cell that reaches version 3 or 5, or was restored, has to build it first. The position of the build is in the metadata,
 //! so any leader continues it.
 //!
 //! The check compares the index with all streams when the cell's clock passes midnight UTC, so that a start triggers
@@ -174,18 +174,23 @@ impl Indexing {
         Ok(())
     }
 
-    /// Compares the index with the streams, both as they are now.
+    /// Compares the index with the streams. Only the last part holds a snapshot, which keeps RocksDB from dropping rows.
     async fn check(&self) -> Result<IndexVerdict, StoreError> {
-        let state = self.meta.state();
-        let moment = state.moment();
         let mut check = IndexCheck::default();
         loop {
-            let step = Instant::now();
-            let verdict = check.step(View::new(&moment))?;
-            if let Some(verdict) = verdict {
-                return Ok(verdict);
+            let state = self.meta.state();
+            let moment = state.moment();
+            loop {
+                let step = Instant::now();
+                let verdict = check.step(View::new(&moment))?;
+                if let Some(verdict) = verdict {
+                    return Ok(verdict);
+                }
+                sleep(self.pace.step_pause.max(step.elapsed() * CHECK_PAUSE_FACTOR)).await;
+                if !check.needs_one_moment() {
+                    break;
+                }
             }
-            sleep(self.pace.step_pause.max(step.elapsed() * CHECK_PAUSE_FACTOR)).await;
         }
     }
 

@@ -55,7 +55,7 @@ impl LongStreams {
                 tracing::debug!(
                     ?share,
                     rows_read = self.rows_read,
-                    "read all streams of a share for manifests"
+                    "found the long streams of a share for manifests"
                 );
             }
         }
@@ -70,7 +70,7 @@ impl LongStreams {
     async fn walk(&mut self, share: Share) -> Result<(), StoreError> {
         let mut after = share.streams().0.0.checked_sub(1).map(StreamId);
         loop {
-            let page = self.meta.state().streams_after(after, PAGE)?;
+            let page = self.meta.state().long_streams_after(self.segments, after, PAGE)?;
             self.rows_read += page.len() as u64;
             for stream in &page {
                 if !share.has_stream(stream.id) {
@@ -92,6 +92,7 @@ impl LongStreams {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use millrace_metadata::record::index::LONG_SEGMENTS_MIN;
     use millrace_server_stores::fixture::{Fixture, STREAM};
 
     #[tokio::test]
@@ -118,5 +119,18 @@ mod tests {
         fixture.flush(1, 1).await;
         assert!(long.pending(&[]).await.unwrap().is_empty());
         assert_eq!(long.pending(&all).await.unwrap(), [STREAM]);
+    }
+
+    #[tokio::test]
+    async fn a_start_reads_only_the_streams_that_the_index_lists_as_long() {
+        let fixture = Fixture::new().await;
+        fixture.pad_streams(4).await;
+        fixture.index().await;
+        for slot in 1..=LONG_SEGMENTS_MIN {
+            fixture.flush(1, slot).await;
+        }
+        let mut long = LongStreams::new(fixture.cell.meta.clone(), LONG_SEGMENTS_MIN);
+        assert_eq!(long.pending(&[Share::part(0, 1)]).await.unwrap(), [STREAM]);
+        assert_eq!(long.rows_read, 1);
     }
 }

@@ -4,11 +4,11 @@
 //! are being deleted, and segments that are wholly trimmed, store nothing any more for whoever pays.
 //!
 //! The stream index has the sum of each basin and lists the streams that changed since their last reading. A round notes
-//! all basins and one page of these streams; the other pages follow before the next round, at a bounded share of the
-//! time. Until the index is complete, a round walks over all streams and notes at most a page of them.
+//! all basins and one page of these streams; the other pages follow before the next round, one entry at a time like the
+//! flushes that cause them. Until the index is complete, a round walks over all streams and notes at most a page of them.
 //!
 //! Each reading makes its stream's row longer. So on average a round adds at most a page of readings to streams that
-//! already have one: after a pass over the list that added more, rounds note only basins until that holds again.
+//! already have several: after a pass over the list that added more, passes skip such streams until that holds again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,8 +37,8 @@ const FOLDED_MAX: usize = 8;
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// A walk may take this part of the time. Then streams are read off less often.
 const SHARE: u32 = 20;
-/// The pause after a further page of changed streams, as a multiple of the time that noting it took.
-const PAGE_PAUSE_FACTOR: u32 = 9;
+/// A stream with fewer readings always gets another.
+const FEW_READINGS: usize = if cfg!(test) { 1 } else { 8 };
 /// Streams whose change is noted at a time.
 const STREAMS_MAX: usize = if cfg!(test) { 4 } else { 1000 };
 /// Minutes between two looks for what can be folded.
@@ -113,8 +113,10 @@ pub struct StorageUsage {
     turn: StreamId,
     /// The last changed stream that was taken from the index; `None` at the end of its list.
     noted: Option<StreamId>,
-    /// Readings that the last pass added to streams that had one, less a page for each round that has waited since.
+    /// Readings that the last pass added to streams that had several, less a page for each pass since.
     repeated: usize,
+    /// Whether the current pass skips those streams.
+    is_sparing: bool,
     fold_at: u32,
     next_round: Instant,
 }
@@ -151,6 +153,7 @@ impl StorageUsage {
             turn: StreamId(0),
             noted: None,
             repeated: 0,
+            is_sparing: false,
             fold_at: 0,
             next_round: Instant::now() + interval,
         }
@@ -204,13 +207,11 @@ impl StorageUsage {
         })
     }
 
-    /// Continues the pass over the changed streams, or begins one if the last is long enough ago.
+    /// Continues the pass over the changed streams, or begins one.
     fn page_of_round(&mut self) -> Result<Vec<(Holder, u64)>, StoreError> {
         if self.noted.is_none() {
             self.repeated = self.repeated.saturating_sub(STREAMS_MAX);
-            if self.repeated > 0 {
-                return Ok(Vec::new());
-            }
+            self.is_sparing = self.repeated > 0;
         }
         self.next_changed()
     }
@@ -222,8 +223,11 @@ impl StorageUsage {
         let mut changed = Vec::with_capacity(page.len());
         for (stream, bytes) in page {
             let holder = Holder::Stream(stream);
-            self.repeated += usize::from(!self.meta.state().stored(&holder)?.is_empty());
-            changed.push((holder, bytes));
+            let has_several = self.meta.state().stored(&holder)?.iter().len() >= FEW_READINGS;
+            if !(has_several && self.is_sparing) {
+                self.repeated += usize::from(has_several);
+                changed.push((holder, bytes));
+            }
         }
         Ok(changed)
     }
@@ -235,12 +239,10 @@ impl StorageUsage {
             let Some(minute) = self.reports.settled_minute().filter(|_| may_note) else {
                 break;
             };
-            let begun = Instant::now();
             let changed = self.next_changed()?;
             self.reports.note_stored(minute, changed);
             self.reports.send().await?;
-            let pause = STEP_PAUSE.max(begun.elapsed() * PAGE_PAUSE_FACTOR);
-            sleep_until(until.min(Instant::now() + pause)).await;
+            sleep(STEP_PAUSE).await;
         }
         Ok(())
     }
@@ -370,7 +372,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rounds_leave_streams_out_only_after_more_than_a_page_of_repeated_readings() {
+    async fn many_repeated_readings_delay_only_streams_that_have_readings() {
         for (repeated, waits) in [(0, false), (STREAMS_MAX, false), (STREAMS_MAX + 1, true)] {
             let fixture = Fixture::new().await;
             let meta = &fixture.cell.meta;
@@ -385,11 +387,16 @@ mod tests {
             usage.reports.send().await.unwrap();
             note_all(&mut usage).await;
 
+            usage.reports.note_stored(1, vec![(Holder::Stream(STREAM), 1)]);
+            usage.reports.send().await.unwrap();
+            let new = fixture.create_streams(1000..1001, Default::default()).await;
+            fixture.flush_one_record_each(&new).await;
             fixture.flush(1, 1).await;
             note_all(&mut usage).await;
             let stream = Holder::Stream(STREAM);
-            assert_eq!(noted(meta, &stream).is_none(), waits, "{repeated}");
-            assert_eq!(noted(meta, &basin()), Some(100 * (streams.len() as u64 + 1)));
+            assert_eq!(noted(meta, &stream) == Some(1), waits, "{repeated}");
+            assert_eq!(noted(meta, &Holder::Stream(new[0])), Some(100));
+            assert_eq!(noted(meta, &basin()), Some(100 * (streams.len() as u64 + 2)));
             note_all(&mut usage).await;
             assert_eq!(noted(meta, &stream), Some(100));
         }

@@ -121,6 +121,7 @@ impl Replica {
             live_bytes: 1,
             packed_runs: 0,
             packed_bytes: 0,
+            sorted: false,
             committed_at_ms: 0,
             death: None,
         };

@@ -67,7 +67,7 @@ impl Settling {
             return Ok(Some(format!("{known} workers are known, and {workers} run")));
         }
         if let Some(deleting) = view.deleting_streams(None, 1)?.first() {
-            return Ok(Some(format!("stream {} is not purged", deleting.stream.name)));
+            return Ok(Some(format!("stream {} is not purged", deleting.stream)));
         }
         if let Some(stream) = view.trimmed_streams(None, 1)?.first() {
             return Ok(Some(format!(

@@ -13,6 +13,7 @@ use crate::record::{LogPosition, NodeRecord, Owner, ZoneRow};
 use crate::refused::Refused;
 use crate::state::table::{CellTable, Nodes, ReadTable, UsageReports, VersionTable, ZoneRows, Zones};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 use crate::version::Version;
 
 /// Bytes of a node's availability zone, and of its address.
@@ -205,8 +206,12 @@ pub fn expire_node(txn: &mut Txn<'_>, c: &ExpireNode, at: LogPosition) -> Outcom
 }
 
 pub fn set_version(txn: &mut Txn<'_>, c: &SetVersion) -> Outcome<Response> {
-    if c.version > txn.version()? {
+    let before = txn.version()?;
+    if c.version > before {
         txn.write::<VersionTable>(&(), &c.version);
+    }
+    if c.version.has(Feature::IndexedLongStreams) && !before.has(Feature::IndexedLongStreams) {
+        super::index::discard(txn)?;
     }
     Ok(Response::Done)
 }

@@ -273,6 +273,7 @@ fn take_back(txn: &mut Txn<'_>, packed: &PackedSegment) -> Result<(), StoreError
             live_bytes: bytes,
             packed_runs: 0,
             packed_bytes: 0,
+            sorted: false,
             committed_at_ms: packed.committed_at_ms,
             death: None,
         }),

@@ -8,7 +8,7 @@ use super::stream::{self, answer};
 use super::{Outcome, basin, churn, import, placement, purge, quotas, rewrite};
 use crate::command::{
     ActivateStream, CreateDurableStream, ExpireStream, FinishFork, ForgetProducers, Outcome as Did,
-    RenewStream, RenewStreams, Response, SetUptime,
+    RenewStream, Response, SetUptime,
 };
 use crate::record::{Import, StreamRecord};
 use crate::refused::Refused;
@@ -127,14 +127,6 @@ pub fn renew(txn: &mut Txn<'_>, c: &RenewStream) -> Outcome<Response> {
     record.deadline_ms = deadline_ms;
     txn.write::<Streams>(&record.id, &record);
     answer(Did::Updated, record)
-}
-
-pub fn renew_all(txn: &mut Txn<'_>, c: &RenewStreams) -> Outcome<Response> {
-    churn::must_be_bounded(c.streams.len())?;
-    for one in &c.streams {
-        churn::unless_refused(txn, |txn| renew(txn, one))?;
-    }
-    Ok(Response::Done)
 }
 
 pub fn set_uptime(txn: &mut Txn<'_>, c: &SetUptime) -> Outcome<Response> {

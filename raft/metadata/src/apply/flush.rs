@@ -15,7 +15,8 @@ use crate::command::{
 use crate::record::segment::SegmentRow;
 use crate::record::{ChannelRow, OpenStreamlet, StreamRecord, StreamletRow};
 use crate::refused::Refused;
-use crate::state::table::{ChannelStreamlets, Channels, Epochs, ReadTable, StreamProducers, Streams};
+use crate::state::producers;
+use crate::state::table::{ChannelStreamlets, Channels, Epochs, ReadTable, Streams};
 use crate::state::txn::Txn;
 
 pub fn commit(txn: &mut Txn<'_>, c: &CommitFlush, index: u64) -> Outcome<Response> {
@@ -127,9 +128,7 @@ fn take(
     stream.trim = stream.trim.max(flushed.trim);
     stream.forgotten = stream.forgotten.max(flushed.forgotten);
     if let Some(changes) = &flushed.producers {
-        let mut producers = txn.row::<StreamProducers>(&stream.id)?.unwrap_or_default();
-        producers.merge(changes);
-        txn.write::<StreamProducers>(&stream.id, &producers);
+        producers::merge(txn, stream.id, changes)?;
     }
     txn.write::<Streams>(&stream.id, &stream);
     Ok(segments::note_trimmed(txn, &stream)?)

@@ -18,14 +18,14 @@ use crate::state::keys::{Family, key_after, prefix_end};
 use crate::state::kv::Read;
 use crate::state::summary::{bytes_ending_in, first_link, link, noted_bytes, summarize, summary};
 use crate::state::table::{
-    BasinBytes, DueStreams, IndexProgressTable, ReadTable, STREAM_INDEX, Segments, StoredUsage, Streams,
-    Summaries, Table, TrimmedSegments, UnnotedStreams,
+    BasinBytes, DueStreams, IndexProgressTable, LongStreams, ReadTable, STREAM_INDEX, Segments, StoredUsage,
+    Streams, Summaries, Table, TrimmedSegments, UnnotedStreams,
 };
 use crate::state::txn::{Changes, Txn};
 
 /// A step of building ends after the stream with which it has read this many segments and manifests.
 const LINKS_PER_STEP: usize = 20_000;
-/// Most rows that one stream has in the index.
+/// Rows that a step of clearing removes, for each stream that a step of building would take.
 const ROWS_PER_STREAM: usize = 4;
 
 pub fn step(txn: &mut Txn<'_>, c: &IndexStreams) -> Outcome<Response> {
@@ -49,15 +49,23 @@ pub fn step(txn: &mut Txn<'_>, c: &IndexStreams) -> Outcome<Response> {
 pub fn rebuild(txn: &mut Txn<'_>, c: &RebuildStreamIndex) -> Outcome<Response> {
     let current = txn.row::<IndexProgressTable>(&())?.map(|it| it.build);
     if current == Some(c.build) && !planted(Bug::DueNotMoved) && !planted(Bug::TrimmedStillStored) {
+        discard(txn)?;
+    }
+    Ok(Response::Done)
+}
+
+/// Starts a new build, if there is an index.
+pub fn discard(txn: &mut Txn<'_>) -> Result<(), StoreError> {
+    if let Some(before) = txn.row::<IndexProgressTable>(&())? {
         let progress = IndexProgress {
-            build: c.build + 1,
+            build: before.build + 1,
             phase: IndexPhase::Clearing {
                 after: STREAM_INDEX.to_vec(),
             },
         };
         txn.write::<IndexProgressTable>(&(), &progress);
     }
-    Ok(Response::Done)
+    Ok(())
 }
 
 fn clear(txn: &mut Txn<'_>, after: &[u8], limit: usize) -> Result<IndexPhase, StoreError> {
@@ -183,7 +191,7 @@ fn updated(
         old.noted_bytes
     };
     let bytes = old.bytes.saturating_add(came).saturating_sub(went);
-    let mut new = summary(stream, bytes, noted, first);
+    let mut new = summary(txn, stream, bytes, noted, first)?;
     if new.due_ms != old.due_ms
         && planted(Bug::DueNotMoved)
         && let Some(before) = txn.base().row::<Streams>(&stream.id)?
@@ -218,6 +226,7 @@ impl<'a> Edits<'a> {
         }
         self.requeue::<DueStreams>(old, new, Summary::due);
         self.requeue::<UnnotedStreams>(old, new, Summary::unnoted);
+        self.requeue::<LongStreams>(old, new, Summary::long);
         self.requeue::<TrimmedSegments>(old, new, Summary::mostly_trimmed);
         for (side, sign) in [(old, -1i128), (new, 1)] {
             if let Some(side) = side {

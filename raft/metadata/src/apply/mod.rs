@@ -157,8 +157,13 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ActivateStream(c) => placement::activate(txn, c, index),
         Command::DeactivateStream(c) => placement::deactivate(txn, c),
         Command::CreateActiveStream(c) => churn::create_active(txn, c, index),
-        Command::DeactivateStreams(c) => churn::deactivate(txn, c),
+        Command::DeactivateStreams(c) => churn::each(txn, &c.streams, placement::deactivate),
         Command::PurgeStreams(c) => churn::purge(txn, c, index),
+        Command::ExpireRecords(c) => {
+            churn::each(txn, &c.streams, |txn, one| segments::expire(txn, one, index))
+        }
+        Command::DeleteDueStreams(c) => churn::delete_due(txn, c, index),
+        Command::CloseStreamlets(c) => churn::each(txn, &c.streams, purge::close_streamlet),
         Command::MoveStream(c) => legacy::move_stream(txn, c, index),
         Command::OfferStream(c) => offers::offer(txn, c, index),
         Command::CompleteMove(c) => offers::complete(txn, c, index),
@@ -170,6 +175,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::DropIndex(c) => chain::drop_index(txn, c, index),
         Command::DropSegments(c) => segments::drop_some(txn, c, index),
         Command::ExpireSegments(c) => segments::expire(txn, c, index),
+        Command::MarkSorted(c) => objects::mark_sorted(txn, c),
         Command::ForgetObjects(c) => objects::forget(txn, c),
         Command::DeleteEmptyStream(c) => stream::delete_empty(txn, c, index),
         Command::CompareState(_) => legacy::compare_state(txn, index),
@@ -194,7 +200,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::CreateDurableStream(c) => durable::create(txn, c, index),
         Command::FinishFork(c) => durable::finish_fork(txn, c),
         Command::RenewStream(c) => durable::renew(txn, c),
-        Command::RenewStreams(c) => durable::renew_all(txn, c),
+        Command::RenewStreams(c) => churn::each(txn, &c.streams, durable::renew),
         Command::SetUptime(c) => durable::set_uptime(txn, c),
         Command::ForgetProducers(c) => durable::forget_producers(txn, c, index),
         Command::ExpireStream(c) => durable::expire(txn, c, index),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 
 use super::Outcome;
-use crate::command::{FLUSH_OBJECTS_MAX, FlushedObject, ForgetObjects, Response};
+use crate::command::{FLUSH_OBJECTS_MAX, FlushedObject, ForgetObjects, MarkSorted, Response};
 use crate::error::StoreError;
 use crate::record::segment::{Death, SegmentObjectRow};
 use crate::refused::Refused;
@@ -97,6 +97,7 @@ impl NewObjects {
                 live_bytes: object.live_bytes,
                 packed_runs: 0,
                 packed_bytes: 0,
+                sorted: false,
                 committed_at_ms: at.now_ms,
                 death: None,
             };
@@ -139,6 +140,15 @@ fn settle(txn: &mut Txn<'_>, id: SegmentObjectId, row: &mut SegmentObjectRow, at
         txn.write::<DeadObjects>(&(at.index, id), &());
     }
     txn.write::<SegmentObjects>(&id, row);
+}
+
+pub fn mark_sorted(txn: &mut Txn<'_>, c: &MarkSorted) -> Outcome<Response> {
+    for id in &c.objects {
+        if let Some(row) = txn.row::<SegmentObjects>(id)? {
+            txn.write::<SegmentObjects>(id, &SegmentObjectRow { sorted: true, ..row });
+        }
+    }
+    Ok(Response::Done)
 }
 
 pub fn forget(txn: &mut Txn<'_>, c: &ForgetObjects) -> Outcome<Response> {

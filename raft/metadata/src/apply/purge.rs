@@ -13,9 +13,10 @@ use crate::error::StoreError;
 use crate::record::usage::Holder;
 use crate::record::{Deletion, OpenStreamlet, StreamRecord};
 use crate::refused::Refused;
+use crate::state::producers;
 use crate::state::table::{
     BasinIds, Basins, ChannelStreamlets, Channels, DeletingBasins, DeletingStreams, ReadTable,
-    ReplacedStreams, StoredUsage, StreamNames, StreamProducers, Streams, Table,
+    ReplacedStreams, StoredUsage, StreamNames, Streams, Table,
 };
 use crate::state::txn::Txn;
 
@@ -140,7 +141,7 @@ pub fn stream(txn: &mut Txn<'_>, c: &PurgeStream) -> Outcome<Response> {
             txn.remove::<ReplacedStreams>(&(stream.basin, stream.id));
         }
     }
-    txn.remove::<StreamProducers>(&stream.id);
+    producers::remove(txn, stream.id)?;
     txn.remove::<DeletingStreams>(&(deletion.log_index, stream.id));
     txn.remove::<StoredUsage>(&Holder::Stream(stream.id));
     if let Some(open) = stream.open {

@@ -14,6 +14,7 @@ use crate::command::FORK_DEPTH_MAX;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
 use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
+use crate::state::producers;
 use crate::state::table::{
     AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments,
     StreamProducers, Streams,
@@ -93,6 +94,7 @@ fn add(txn: &mut Txn<'_>, stream: StreamId, new: &NewSegment, now_ms: u64) -> Re
             live_bytes: 0,
             packed_runs: 0,
             packed_bytes: 0,
+            sorted: false,
             committed_at_ms: now_ms,
             death: None,
         });
@@ -145,7 +147,7 @@ pub fn forget_producers(
     tail: SeqNum,
     stream_seq: Option<Vec<u8>>,
 ) -> Result<(), StoreError> {
-    let mut producers = txn.row::<StreamProducers>(&stream)?.unwrap_or_default();
+    let mut producers = producers::remove(txn, stream)?.unwrap_or_default();
     producers.forget_through(tail);
     producers.stream_seq = producers.stream_seq.max(stream_seq);
     txn.write::<StreamProducers>(&stream, &producers);

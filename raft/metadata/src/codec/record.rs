@@ -30,7 +30,7 @@ keyed_rows! {
     } with id = |key: &StreamId| *key;
 
     Summary = pb::StreamSummary {
-        basin, trim, tail, bytes as stored_bytes, noted_bytes, first, due_ms,
+        basin, trim, tail, bytes as stored_bytes, noted_bytes, first, due_ms, is_long,
     } with stream = |key: &StreamId| *key;
 }
 

@@ -21,7 +21,7 @@ messages! {
     };
     SegmentObjectId = pb::SegmentObjectId { channel, epoch, origin, seq, part };
     SegmentObjectRow = pb::SegmentObject {
-        len, live_runs, live_bytes, committed_at_ms, death, packed_runs, packed_bytes,
+        len, live_runs, live_bytes, committed_at_ms, death, packed_runs, packed_bytes, sorted,
     };
 }
 

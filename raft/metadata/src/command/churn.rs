@@ -3,9 +3,11 @@
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, StreamId};
 
-use super::{CreateStream, DeactivateStream};
+use super::{
+    CloseStreamlet, CreateStream, DeactivateStream, DeleteEmptyStream, ExpireSegments, ExpireStream,
+};
 
-/// Most streams of one [`DeactivateStreams`] or [`PurgeStreams`].
+/// Most streams of one command that lists several.
 pub const BULK_STREAMS_MAX: usize = 256;
 /// Most segments that [`PurgeStreams`] drops for one stream.
 pub const PURGED_SEGMENTS_MAX: u32 = 16;
@@ -34,4 +36,23 @@ pub struct DeactivateStreams {
 pub struct PurgeStreams {
     pub streams: Vec<StreamId>,
     pub now_ms: u64,
+}
+
+/// Applies each expiry that would be accepted alone, and skips the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExpireRecords {
+    pub streams: Vec<ExpireSegments>,
+}
+
+/// Applies each deletion that would be accepted alone. The response lists only the streams that this entry marked.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DeleteDueStreams {
+    pub expired: Vec<ExpireStream>,
+    pub empty: Vec<DeleteEmptyStream>,
+}
+
+/// Applies each closing that would be accepted alone, and skips the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CloseStreamlets {
+    pub streams: Vec<CloseStreamlet>,
 }

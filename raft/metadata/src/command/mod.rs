@@ -230,6 +230,10 @@ commands! {
     ForgetProducers in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     RenewStreams in BatchedRenewals => (), Response::Done => ();
     SetUptime in RecordedUptime => (), Response::Done => ();
+    ExpireRecords in BatchedEndings => (), Response::Done => ();
+    DeleteDueStreams in BatchedEndings => StreamsMarked, Response::StreamsMarked(reply) => reply;
+    CloseStreamlets in BatchedEndings => (), Response::Done => ();
+    MarkSorted in RecordedSorting => (), Response::Done => ();
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();
@@ -622,7 +626,7 @@ pub struct StreamProvisioned {
 pub struct StreamsMarked {
     /// Streams that this step marked, each with its open streamlet.
     pub marked: Vec<(StreamId, Option<(ChannelId, StreamletId)>)>,
-    /// Every stream of the basin is marked.
+    /// No further step is needed.
     pub done: bool,
 }
 

@@ -199,3 +199,10 @@ pub struct Merged {
     /// Number of segments that were replaced; 0 if this was committed before.
     pub replaced: u32,
 }
+
+/// Records that compaction has sorted these objects by stream, so that no later owner examines them again. Skips those
+/// without a row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MarkSorted {
+    pub objects: Vec<SegmentObjectId>,
+}

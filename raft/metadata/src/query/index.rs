@@ -5,11 +5,14 @@ use millrace_api::id::{BasinId, StreamId};
 
 use super::{View, page_limit};
 use crate::error::StoreError;
-use crate::record::index::{Due, IndexPhase, IndexProgress, TrimmedSegment};
+use crate::record::StreamRecord;
+use crate::record::index::{Due, IndexPhase, IndexProgress, LONG_SEGMENTS_MIN, TrimmedSegment};
 use crate::state::keys::key_after;
 use crate::state::table::{
-    BasinBytes, DueStreams, IndexProgressTable, ReadTable, Summaries, Table, TrimmedSegments, UnnotedStreams,
+    BasinBytes, DueStreams, IndexProgressTable, LongStreams, ReadTable, Summaries, Table, TrimmedSegments,
+    UnnotedStreams,
 };
+use crate::version::Feature;
 
 impl View<'_> {
     /// `None` before the first [`IndexStreams`](crate::command::IndexStreams).
@@ -61,6 +64,27 @@ impl View<'_> {
             stream: StreamId(u128::MAX),
         };
         self.queued::<TrimmedSegments>(TrimmedSegments::PREFIX, after.as_ref(), &last, limit)
+    }
+
+    /// Like [`View::streams_after`], but may leave out streams that are deleting or have fewer than `segments` segments.
+    /// Complete also without the index.
+    pub fn long_streams_after(
+        &self,
+        segments: u64,
+        after: Option<StreamId>,
+        limit: usize,
+    ) -> Result<Vec<StreamRecord>, StoreError> {
+        if segments < LONG_SEGMENTS_MIN
+            || !self.version()?.has(Feature::IndexedLongStreams)
+            || !self.is_indexed()?
+        {
+            return self.streams_after(after, limit);
+        }
+        let ids =
+            self.queued::<LongStreams>(LongStreams::PREFIX, after.as_ref(), &StreamId(u128::MAX), limit)?;
+        ids.into_iter()
+            .filter_map(|id| self.stream_by_id(id).transpose())
+            .collect()
     }
 
     /// [`View::stored_bytes`] from one row. `None` for a stream that is deleting, gone or not indexed yet.

@@ -7,11 +7,11 @@ use millrace_api::id::{BasinId, StreamId};
 use super::{STEP, View};
 use crate::error::StoreError;
 use crate::record::StreamRecord;
-use crate::record::index::IndexPhase;
+use crate::record::index::{IndexPhase, Summary};
 use crate::state::keys::{Family, key_after, prefix_end};
 use crate::state::summary::summarize;
 use crate::state::table::{
-    DueStreams, ReadTable, STREAM_INDEX, Summaries, Table, TrimmedSegments, UnnotedStreams,
+    DueStreams, LongStreams, ReadTable, STREAM_INDEX, Summaries, Table, TrimmedSegments, UnnotedStreams,
 };
 
 /// Streams that one step compares.
@@ -29,8 +29,8 @@ pub enum IndexVerdict {
     },
 }
 
-/// A comparison in bounded steps. It looks up the rows that each stream should have, then counts the rows of the index to
-/// find any others.
+/// A comparison in bounded steps. It looks up the rows that each stream should have, then reads the index itself to
+/// find any other rows and wrong sums.
 #[derive(Debug, Default)]
 pub struct IndexCheck {
     /// The last stream that was compared.
@@ -44,7 +44,12 @@ pub struct IndexCheck {
 }
 
 impl IndexCheck {
-    /// Returns the verdict after the last step. Every step has to see the same moment.
+    /// Whether all remaining steps have to see the same moment. Until then, the state may change between steps.
+    pub fn needs_one_moment(&self) -> bool {
+        self.counting_from.is_some()
+    }
+
+    /// Returns the verdict after the last step.
     pub fn step(&mut self, view: View<'_>) -> Result<Option<IndexVerdict>, StoreError> {
         let progress = view.index_progress()?;
         let Some(progress) = progress.filter(|it| it.phase == IndexPhase::Complete) else {
@@ -60,6 +65,10 @@ impl IndexCheck {
         let end = prefix_end(STREAM_INDEX);
         let rows = view.state.scan(Family::System, from, end.as_deref(), STEP)?;
         self.counted_rows += rows.len();
+        for (key, row) in rows.iter().filter(|(key, _)| key.starts_with(Summaries::PREFIX)) {
+            let summary = Summaries::parse_key(key).and_then(|id| Summaries::decode(&id, row));
+            self.add(&summary.map_err(|error| error.in_store(Family::System.name()))?);
+        }
         if let Some((last, _)) = rows.last() {
             self.counting_from = Some(key_after(last));
             return Ok(None);
@@ -72,50 +81,44 @@ impl IndexCheck {
     /// Returns the first difference, like the two methods below.
     fn compare_streams(&mut self, view: View<'_>) -> Result<Option<String>, StoreError> {
         let page = view.streams_after(self.after, STREAMS_PER_STEP)?;
+        let past = |stream: StreamId| key_after(&Summaries::key(&stream));
+        let from = self.after.map_or_else(|| Summaries::PREFIX.to_vec(), past);
+        let end = past(page.last().map_or(StreamId(u128::MAX), |last| last.id));
+        let mut summaries = view
+            .state
+            .rows_between::<Summaries>(&from, Some(&end), page.len() + 1)?
+            .into_iter();
         match page.last() {
             Some(last) => self.after = Some(last.id),
             None => self.counting_from = Some(STREAM_INDEX.to_vec()),
         }
         for stream in page.iter().filter(|stream| stream.deletion.is_none()) {
-            if let Some(what) = self.compare_stream(view, stream)? {
+            let found = summaries.next().map(|(_, summary)| summary);
+            if let Some(what) = Self::compare_stream(view, stream, found)? {
                 return Ok(Some(what));
             }
         }
-        Ok(None)
+        Ok(summaries
+            .next()
+            .map(|(id, _)| format!("stream {id} is indexed but deleted")))
     }
 
     fn compare_stream(
-        &mut self,
         view: View<'_>,
         stream: &StreamRecord,
+        found: Option<Summary>,
     ) -> Result<Option<String>, StoreError> {
         let id = stream.id;
         let (expected, _) = summarize(view.state, stream)?;
-        let found = view.state.row::<Summaries>(&id)?;
         if found != Some(expected) {
             return Ok(Some(format!(
                 "stream {id} is indexed as {found:?} instead of {expected:?}"
             )));
         }
-        self.expected_rows += 1;
-        let entries = [
-            ("retention", expected.due().map(|it| DueStreams::key(&it))),
-            ("usage", expected.unnoted().map(|it| UnnotedStreams::key(&it))),
-            (
-                "shortening",
-                expected.mostly_trimmed().map(|it| TrimmedSegments::key(&it)),
-            ),
-        ];
-        for (queue, key) in entries {
-            let Some(key) = key else { continue };
+        for (queue, key) in entries(&expected) {
             if view.state.get(Family::System, &key)?.is_none() {
                 return Ok(Some(format!("stream {id} is missing from the {queue} queue")));
             }
-            self.expected_rows += 1;
-        }
-        if expected.bytes > 0 {
-            let sum = self.basins.entry(stream.basin).or_default();
-            *sum = sum.saturating_add(expected.bytes);
         }
         Ok(None)
     }
@@ -133,6 +136,27 @@ impl IndexCheck {
         let (found, expected) = (self.counted_rows, self.expected_rows + self.basins.len());
         Ok((found != expected).then(|| format!("the index has {found} rows instead of {expected}")))
     }
+
+    fn add(&mut self, summary: &Summary) {
+        self.expected_rows += 1 + entries(summary).count();
+        if summary.bytes > 0 {
+            let sum = self.basins.entry(summary.basin).or_default();
+            *sum = sum.saturating_add(summary.bytes);
+        }
+    }
+}
+
+/// The queues that a stream should be in, with its key in each.
+fn entries(summary: &Summary) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
+    let entries = [
+        summary.due().map(|it| ("retention", DueStreams::key(&it))),
+        summary.unnoted().map(|it| ("usage", UnnotedStreams::key(&it))),
+        summary.long().map(|it| ("manifests", LongStreams::key(&it))),
+        summary
+            .mostly_trimmed()
+            .map(|it| ("shortening", TrimmedSegments::key(&it))),
+    ];
+    entries.into_iter().flatten()
 }
 
 impl View<'_> {

@@ -45,17 +45,13 @@ pub struct Page<T> {
     pub has_more: bool,
 }
 
-/// A deleting stream with its place in the queue.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeletingStreamRecord {
-    pub stream: StreamRecord,
-    /// Continue the listing after this one.
-    pub cursor: DeletingCursor,
+/// An entry in the queue of deleting streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeletingStream {
+    /// Of its mark.
+    log_index: u64,
+    pub stream: StreamId,
 }
-
-/// A place in the queue of deleting streams: oldest mark first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DeletingCursor(u64, StreamId);
 
 /// A deleting basin and how far its streams are marked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +82,7 @@ impl<'a> View<'a> {
 
     /// See [`ChannelStreamlet::producers`].
     pub fn producers(&self, stream: StreamId) -> Result<Option<Producers>, StoreError> {
-        self.state.row::<StreamProducers>(&stream)
+        crate::state::producers::read(self.state, stream)
     }
 
     /// The version of the cluster: what may be proposed, sent and stored.
@@ -322,27 +318,18 @@ impl<'a> View<'a> {
             .collect()
     }
 
-    /// Up to `limit` deleting streams, oldest mark first, after the cursor.
+    /// Up to `limit` deleting streams, oldest mark first.
     pub fn deleting_streams(
         &self,
-        after: Option<DeletingCursor>,
+        after: Option<DeletingStream>,
         limit: usize,
-    ) -> Result<Vec<DeletingStreamRecord>, StoreError> {
-        let after = after.map(|DeletingCursor(index, id)| DeletingStreams::key(&(index, id)));
-        self.state
-            .rows::<DeletingStreams>(&[], after.as_deref(), limit)?
+    ) -> Result<Vec<DeletingStream>, StoreError> {
+        let after = after.map(|it| DeletingStreams::key(&(it.log_index, it.stream)));
+        let rows = self.state.rows::<DeletingStreams>(&[], after.as_deref(), limit)?;
+        Ok(rows
             .into_iter()
-            .map(|((index, id), ())| match self.stream_by_id(id)? {
-                Some(stream) => Ok(DeletingStreamRecord {
-                    stream,
-                    cursor: DeletingCursor(index, id),
-                }),
-                None => Err(StoreError::corrupt(
-                    "deleting_streams",
-                    format_args!("stream {id} is missing"),
-                )),
-            })
-            .collect()
+            .map(|((log_index, stream), ())| DeletingStream { log_index, stream })
+            .collect())
     }
 
     /// A checksum over the whole state. Reads all of it.

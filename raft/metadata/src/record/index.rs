@@ -1,10 +1,13 @@
 //! The stream index: rows that lead background tasks to the streams with work, so that none has to walk all streams.
 //!
-//! Each stream that is not deleting has a [`Summary`]. Its entries in the three queues, and its part of its basin's sum,
+//! Each stream that is not deleting has a [`Summary`]. Its entries in the queues, and its part of its basin's sum,
 //! follow from the summary alone. The index holds nothing that cannot be computed again from the other rows.
 
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::position::SeqNum;
+
+/// The index lists a stream as long from this many segments on. Part of the stored format.
+pub const LONG_SEGMENTS_MIN: u64 = if cfg!(test) { 2 } else { 128 };
 
 /// How far the index is built. There is no index without this row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +70,8 @@ pub struct Summary {
     pub first: Option<FirstLink>,
     /// When retention, delete-on-empty or expiry next has work.
     pub due_ms: Option<u64>,
+    /// It has at least [`LONG_SEGMENTS_MIN`] segments, or an unknown number. Always `false` below cluster version 5.
+    pub is_long: bool,
 }
 
 /// The first segment or manifest of a stream that is not wholly trimmed.
@@ -91,6 +96,10 @@ impl Summary {
 
     pub fn unnoted(&self) -> Option<StreamId> {
         (self.bytes != self.noted_bytes).then_some(self.stream)
+    }
+
+    pub fn long(&self) -> Option<StreamId> {
+        self.is_long.then_some(self.stream)
     }
 
     pub fn mostly_trimmed(&self) -> Option<TrimmedSegment> {

@@ -131,6 +131,8 @@ pub struct SegmentObjectRow {
     pub live_bytes: u64,
     pub packed_runs: u64,
     pub packed_bytes: u64,
+    /// See [`MarkSorted`](crate::command::MarkSorted).
+    pub sorted: bool,
     pub committed_at_ms: u64,
     pub death: Option<Death>,
 }
@@ -155,6 +157,8 @@ pub struct SegmentObjectRecord {
     /// The part of `live_runs` that only a manifest names.
     pub packed_runs: u64,
     pub packed_bytes: u64,
+    /// See [`MarkSorted`](crate::command::MarkSorted).
+    pub sorted: bool,
     pub committed_at_ms: u64,
     /// Since when no segment names it, and its bytes are to be deleted.
     pub dead_at_ms: Option<u64>,
@@ -169,6 +173,7 @@ impl SegmentObjectRow {
             live_bytes: self.live_bytes,
             packed_runs: self.packed_runs,
             packed_bytes: self.packed_bytes,
+            sorted: self.sorted,
             committed_at_ms: self.committed_at_ms,
             dead_at_ms: self.death.map(|death| death.at_ms),
         }

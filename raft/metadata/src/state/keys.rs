@@ -17,6 +17,7 @@
 /// | | `holdings/`, token id | `Holdings` |
 /// | | `basin_holders/`, basin id u128 | `BasinHolders` |
 /// | | `stream_count/`, basin id u128 | `StreamCount` |
+/// | | `producers/` or `producer_changes/`, stream id u128 | `Producers` |
 /// | | `usage/`, basin name or nothing for the account, `/`, minute u32 | `Usage`: from that minute on |
 /// | | `usage_stored/`, `b` and basin name, or `s` and stream id u128 | `StoredUsage` |
 /// | | `usage_reports/`, node u64 | `UsageReports` |
@@ -25,6 +26,7 @@
 /// | | `stream_index/d`, time in ms u64, stream id u128 | `StreamIndexEntry`: retention or delete-on-empty is due then |
 /// | | `stream_index/u`, stream id u128 | `StreamIndexEntry`: its stored bytes are not its latest usage reading |
 /// | | `stream_index/t`, inverted length u64, stream id u128 | `StreamIndexEntry`: its first segment is mostly trimmed |
+/// | | `stream_index/l`, stream id u128 | `StreamIndexEntry`: it has many segments |
 /// | | `stream_index/b`, basin id u128 | `BasinBytes` |
 /// | `zones` | zone u32 | `Zone` |
 /// | `nodes` | node u64 | `Node` |

@@ -10,11 +10,12 @@ use millrace_api::segment::RunPlace;
 
 use crate::error::StoreError;
 use crate::record::StreamRecord;
-use crate::record::index::{FirstLink, Summary};
+use crate::record::index::{FirstLink, LONG_SEGMENTS_MIN, Summary};
 use crate::record::segment::ChainRow;
 use crate::record::usage::Holder;
 use crate::state::kv::Read;
 use crate::state::table::{ReadTable, Rows, Segments, StoredUsage, Table};
+use crate::version::Feature;
 
 /// Rows that are read at a time.
 const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
@@ -26,12 +27,18 @@ pub fn summarize(state: &dyn Read, stream: &StreamRecord) -> Result<(Summary, us
     let (bytes, rows) = bytes_ending_in(state, stream.id, stream.trim..stream.tail.seq_num)?;
     let first = first_link(state, stream)?;
     let noted = noted_bytes(state, stream.id)?;
-    Ok((summary(stream, bytes, noted, first), rows))
+    Ok((summary(state, stream, bytes, noted, first)?, rows))
 }
 
-pub fn summary(stream: &StreamRecord, bytes: u64, noted_bytes: u64, first: Option<FirstLink>) -> Summary {
+pub fn summary(
+    state: &dyn Read,
+    stream: &StreamRecord,
+    bytes: u64,
+    noted_bytes: u64,
+    first: Option<FirstLink>,
+) -> Result<Summary, StoreError> {
     let expiry_ms = first.and_then(|first| expires_at(stream, first.appended_before_ms?));
-    Summary {
+    Ok(Summary {
         stream: stream.id,
         basin: stream.basin,
         trim: stream.trim,
@@ -44,7 +51,9 @@ pub fn summary(stream: &StreamRecord, bytes: u64, noted_bytes: u64, first: Optio
             .chain(deleted_at(stream))
             .chain(stream.expires_at_ms())
             .min(),
-    }
+        is_long: stream.segments.is_none_or(|count| count >= LONG_SEGMENTS_MIN)
+            && state.version()?.has(Feature::IndexedLongStreams),
+    })
 }
 
 fn expires_at(stream: &StreamRecord, appended_before_ms: u64) -> Option<u64> {

@@ -438,6 +438,9 @@ table! {
 impl StreamProducers {
     pub const PREFIX: &[u8] = b"producers/";
 }
+impl ProducerChanges {
+    pub const PREFIX: &[u8] = b"producer_changes/";
+}
 impl ReplacedStreams {
     pub const PREFIX: &[u8] = b"replaced_stream/";
 
@@ -449,6 +452,13 @@ impl ReplacedStreams {
 table! {
     /// Not in the stream's row, which every request and most commands read.
     StreamProducers in System: StreamId => Producers;
+    key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::Producers;
+}
+table! {
+    /// Not merged into [`StreamProducers`] yet. `state::producers` reads and writes both.
+    ProducerChanges in System: StreamId => Producers;
     key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
         bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
     row pb::Producers;
@@ -538,6 +548,9 @@ impl UnnotedStreams {
 impl TrimmedSegments {
     pub const PREFIX: &[u8] = b"stream_index/t";
 }
+impl LongStreams {
+    pub const PREFIX: &[u8] = b"stream_index/l";
+}
 impl BasinBytes {
     pub const PREFIX: &[u8] = b"stream_index/b";
 }
@@ -566,6 +579,13 @@ table! {
 table! {
     /// Streams whose stored bytes differ from their latest usage reading.
     UnnotedStreams in System: StreamId => ();
+    key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::StreamIndexEntry;
+}
+table! {
+    /// See [`Summary::is_long`].
+    LongStreams in System: StreamId => ();
     key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
         bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
     row pb::StreamIndexEntry;

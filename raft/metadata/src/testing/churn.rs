@@ -2,6 +2,7 @@
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::*;
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_metadata::command::*;
 use millrace_metadata::query::View;
 use millrace_metadata::record::StreamRecord;
@@ -30,11 +31,43 @@ pub fn commands() -> BoxedStrategy<Command> {
             DeactivateStreams { streams }.into()
         }),
         (ids(), 0u64..10_000).prop_map(|(streams, now_ms)| PurgeStreams { streams, now_ms }.into()),
+        (ids(), 0u64..10_000).prop_map(|(ids, now_ms)| ExpireRecords {
+            streams: ids.into_iter().map(|id| expiry(id, now_ms)).collect()
+        }
+        .into()),
+        (ids(), 0u64..30_000).prop_map(|(ids, now_ms)| deletion(&ids, now_ms).into()),
+        ids().prop_map(|ids| CloseStreamlets {
+            streams: ids
+                .into_iter()
+                .map(|id| closing(&stale_deactivation(id)))
+                .collect()
+        }
+        .into()),
+        (1u64..4).prop_map(|seq| {
+            let object = SegmentObjectId {
+                channel: CHANNEL,
+                epoch: Epoch(1),
+                origin: SegmentOrigin::Flush,
+                seq: FlushSeq(seq),
+                part: 0,
+            };
+            MarkSorted {
+                objects: vec![object],
+            }
+            .into()
+        }),
     ]
     .boxed()
 }
 
 pub fn steer(view: View<'_>, command: &mut Command) {
+    if let Command::CloseStreamlets(c) = command {
+        for one in &mut c.streams {
+            if let Some(stream) = view.stream_by_id(one.stream).unwrap() {
+                *one = closing(&deactivation(view, &stream));
+            }
+        }
+    }
     if let Command::DeactivateStreams(c) = command {
         for one in &mut c.streams {
             if let Some(stream) = view.stream_by_id(one.stream).unwrap() {
@@ -86,5 +119,38 @@ pub fn deactivation(view: View<'_>, stream: &StreamRecord) -> DeactivateStream {
         flushed: stream.tail.seq_num,
         forgotten: stream.tail.seq_num,
         ..stale_deactivation(stream.id)
+    }
+}
+
+/// At a time when any finite retention has passed.
+pub fn expiry(stream: StreamId, appended_before_ms: u64) -> ExpireSegments {
+    ExpireSegments {
+        stream,
+        appended_before_ms,
+        limit: 2,
+        now_ms: 1 << 41,
+    }
+}
+
+/// Names each stream both as expired and as empty.
+pub fn deletion(ids: &[StreamId], now_ms: u64) -> DeleteDueStreams {
+    DeleteDueStreams {
+        expired: ids
+            .iter()
+            .map(|&stream| ExpireStream { stream, now_ms })
+            .collect(),
+        empty: ids
+            .iter()
+            .map(|&stream| DeleteEmptyStream { stream, now_ms })
+            .collect(),
+    }
+}
+
+fn closing(of: &DeactivateStream) -> CloseStreamlet {
+    CloseStreamlet {
+        stream: of.stream,
+        streamlet: of.streamlet,
+        channel: of.channel,
+        epoch: of.epoch,
     }
 }

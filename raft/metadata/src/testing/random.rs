@@ -232,7 +232,7 @@ pub fn command() -> BoxedStrategy<Command> {
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
-        5 => random_offers::commands(), 2 => super::churn::commands(), 2 => super::random_index::commands(),
+        5 => random_offers::commands(), 4 => super::churn::commands(), 2 => super::random_index::commands(),
         4 => random_durable::commands()
     ]
     .boxed()
@@ -342,6 +342,10 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::RenewStream(_)
         | Command::RenewStreams(_)
         | Command::SetUptime(_)
+        | Command::ExpireRecords(_)
+        | Command::DeleteDueStreams(_)
+        | Command::CloseStreamlets(_)
+        | Command::MarkSorted(_)
         | Command::ExpireStream(_) => *command = CompareState {}.into(),
         Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {
             *command = CompareState {}.into();

@@ -9,7 +9,7 @@ use millrace_metadata::query::View;
 use millrace_metadata::record::{ForkRequest, Producers, StreamRecord};
 use millrace_metadata::record::{Period, Uptime};
 use millrace_metadata::state::kv::Read;
-use millrace_metadata::state::table::StreamProducers;
+use millrace_metadata::state::table::{ProducerChanges, StreamProducers};
 use proptest::option::{of, weighted};
 use proptest::prelude::*;
 
@@ -105,7 +105,17 @@ pub fn check(state: &dyn Read, streams: &BTreeMap<StreamId, StreamRecord>) {
         }
         assert!(stream.fencing.closed_at < Some(stream.tail.seq_num));
     }
-    for (id, table) in all_behind::<StreamProducers>(state, StreamProducers::PREFIX) {
+    let changes = all_behind::<ProducerChanges>(state, ProducerChanges::PREFIX);
+    for (id, _) in [
+        all_behind::<StreamProducers>(state, StreamProducers::PREFIX),
+        changes,
+    ]
+    .concat()
+    {
+        let table = View::new(state)
+            .producers(id)
+            .unwrap()
+            .expect("changes have a table");
         let tail = streams.get(&id).expect("producers have a stream").tail.seq_num;
         assert!(table.entries.is_sorted_by(|a, b| a.key < b.key));
         assert!(
@@ -144,6 +154,15 @@ pub fn check_step(command: &Command, before: &Seen, after: &Seen) {
         match command {
             _ if was.deletion == is.deletion => {}
             Command::ExpireStream(c) => assert!(is_overdue(was, c.now_ms), "nothing expires early"),
+            Command::DeleteDueStreams(c) => assert!(
+                c.expired
+                    .iter()
+                    .any(|it| it.stream == *id && is_overdue(was, it.now_ms))
+                    || (was.open.is_none()
+                        && was.trim == was.tail.seq_num
+                        && was.config.delete_on_empty_min_age_secs > 0),
+                "only expired and empty streams are due"
+            ),
             Command::CreateDurableStream(_) => assert!(was.open.is_none() && was.tail.seq_num == 0),
             _ => {}
         }

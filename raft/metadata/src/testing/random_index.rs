@@ -68,6 +68,11 @@ pub fn check(state: &dyn Read) {
             Some(at_ms) => assert!(has_work(view, &stream, at_ms) && !has_work(view, &stream, at_ms - 1)),
             None => assert!(!has_work(view, &stream, u64::MAX), "{stream:?} is not queued"),
         }
+        let long = view.long_streams_after(stream.segments.unwrap_or(u64::MAX), None, 0);
+        assert!(
+            long.unwrap().contains(&stream),
+            "{stream:?} is not found by its length"
+        );
         let bytes = view.stored_bytes(&stream).unwrap();
         assert_eq!(view.indexed_bytes(id).unwrap(), Some(bytes));
         *basins.entry(stream.basin).or_default() += bytes;

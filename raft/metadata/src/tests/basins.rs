@@ -347,13 +347,11 @@ fn a_basin_is_purged_when_its_streams_are_and_then_starts_anew() {
     assert!(model.ok(step.clone()).done);
     let queued = model.view().deleting_streams(None, 100).unwrap();
     assert_eq!(queued.len(), 5);
-    let rest = model.view().deleting_streams(Some(queued[1].cursor), 2).unwrap();
+    let rest = model.view().deleting_streams(Some(queued[1]), 2).unwrap();
     assert_eq!(rest, queued[2..4]);
     for one in queued {
         model.refused(PurgeBasin { basin: BasinId(1) });
-        model.ok(PurgeStream {
-            stream: one.stream.id,
-        });
+        model.ok(PurgeStream { stream: one.stream });
     }
     assert_eq!(model.view().deleting_basins().unwrap().len(), 1);
     model.ok(PurgeBasin { basin: BasinId(1) });

@@ -5,7 +5,7 @@ use millrace_api::id::*;
 
 use crate::command::*;
 use crate::refused::Refused;
-use crate::testing::churn::{creation, deactivation, stale_deactivation};
+use crate::testing::churn::{creation, deactivation, deletion, expiry, stale_deactivation};
 use crate::testing::harness::*;
 
 #[test]
@@ -96,4 +96,31 @@ fn only_closed_deleting_streams_with_few_segments_are_purged_together() {
     model.ok(PurgeStreams { streams, now_ms: 500 });
     assert_eq!((model.stream("s1"), model.segments(1)), (None, Vec::new()));
     assert_eq!(others(&model), before);
+}
+
+#[test]
+fn a_refused_expiry_keeps_its_records_and_does_not_affect_the_others() {
+    let mut model = Model::with_active(&[1, 2, 3]);
+    model.ok(model.flush_of(&[(1, 1), (2, 1), (3, 1)]));
+    let mut streams = Vec::from([1, 2, 3].map(|id| expiry(StreamId(id), 1 << 30)));
+    streams[1].now_ms = 1 << 30;
+    model.ok(ExpireRecords { streams });
+    assert_eq!([1, 2, 3].map(|id| model.segments(id).len()), [0, 1, 0]);
+}
+
+#[test]
+fn a_batched_deletion_reports_each_due_stream_once() {
+    let mut model = Model::with_channel();
+    for (id, secs) in [(1, 3600), (2, 1), (3, 0)] {
+        let mut create = create_stream(&format!("s{id}"), id);
+        create.config.delete_on_empty_min_age_secs = Some(secs);
+        model.ok(create);
+    }
+    let command = deletion(&[1, 2, 3, 4].map(StreamId), 100_000);
+    assert_eq!(model.ok(command.clone()).marked, [(StreamId(2), None)]);
+    assert_eq!(model.ok(command).marked, []);
+    assert_eq!(
+        [1, 2, 3].map(|id| model.by_id(id).deletion.is_some()),
+        [false, true, false]
+    );
 }

@@ -71,7 +71,7 @@ impl Model {
 
     fn awaiting_purge(&self) -> Vec<u128> {
         let queue = self.view().deleting_streams(None, 100).unwrap();
-        queue.iter().map(|it| it.stream.id.0).collect()
+        queue.iter().map(|it| it.stream.0).collect()
     }
 
     fn close_streamlet(&mut self, id: u128) {

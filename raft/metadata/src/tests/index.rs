@@ -4,11 +4,12 @@ use millrace_api::config::RetentionPolicy;
 use millrace_api::id::{BasinId, Incarnation, NodeId, StreamId};
 
 use crate::command::*;
-use crate::query::{Holder, IndexVerdict, TrimmedSegment};
-use crate::state::table::{BasinBytes, DueStreams, Summaries, UnnotedStreams};
+use crate::query::{Holder, IndexCheck, IndexVerdict, TrimmedSegment};
+use crate::state::table::{BasinBytes, DueStreams, ReadTable, Summaries, UnnotedStreams};
 use crate::state::txn::Txn;
 use crate::testing::harness::*;
 use crate::testing::index::{configure, due, indexed};
+use crate::version::Version;
 
 #[test]
 fn a_change_of_configuration_moves_the_entry() {
@@ -61,7 +62,12 @@ fn a_stream_is_listed_until_its_stored_bytes_are_noted() {
 
 #[test]
 fn every_kind_of_damage_is_found_and_repaired() {
-    let damages: [fn(&mut Txn<'_>); 6] = [
+    let damages: [fn(&mut Txn<'_>); 7] = [
+        |txn| {
+            let mut stray = txn.row::<Summaries>(&StreamId(1)).unwrap().unwrap();
+            (stray.bytes, stray.due_ms, stray.is_long) = (0, None, false);
+            txn.write::<Summaries>(&StreamId(9), &stray);
+        },
         |txn| txn.remove::<Summaries>(&StreamId(2)),
         |txn| txn.remove::<UnnotedStreams>(&StreamId(1)),
         |txn| txn.remove::<DueStreams>(&due(6000, 1)),
@@ -95,4 +101,32 @@ fn segments_on_every_page_count_as_stored_bytes() {
     let model = indexed(7);
     assert_eq!(model.view().stored_bytes(&model.by_id(1)).unwrap(), 7 * 80);
     assert_eq!(model.view().check_index().unwrap(), IndexVerdict::Right);
+}
+
+#[test]
+fn streams_may_change_while_the_check_compares_them() {
+    let (mut model, mut check) = (indexed(1), IndexCheck::default());
+    while !check.needs_one_moment() {
+        assert_eq!(check.step(model.view()).unwrap(), None);
+        model.ok(model.flush_of(&[(1, 1), (2, 1)]));
+    }
+    let verdict = (0..100).find_map(|_| check.step(model.view()).unwrap());
+    assert_eq!(verdict, Some(IndexVerdict::Right));
+}
+
+#[test]
+fn streams_that_grew_long_before_version_5_are_found_throughout_the_upgrade() {
+    let mut model = Model::with_active(&[1, 2]);
+    model.ok(SetVersion { version: Version(4) });
+    model.ok(IndexStreams { limit: 0 });
+    for _ in 0..2 {
+        model.ok(model.flush_of(&[(2, 1)]));
+    }
+    model.ok(SetVersion { version: Version(5) });
+    let long = |model: &Model| model.view().long_streams_after(2, None, 0).unwrap();
+    while !model.view().is_indexed().unwrap() {
+        assert!(long(&model).contains(&model.by_id(2)));
+        model.ok(IndexStreams { limit: 1 });
+    }
+    assert_eq!(long(&model), [model.by_id(2)]);
 }

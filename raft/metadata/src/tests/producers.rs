@@ -8,11 +8,13 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
-use crate::command::PurgeStreams;
+use crate::command::{PurgeStreams, SetVersion};
 use crate::record::{PRODUCERS_MAX, ProducerEntry, Producers};
 use crate::refused::Refused;
+use crate::state::table::{ReadTable, StreamProducers};
 use crate::testing::harness::*;
 use crate::testing::producers::stamp;
+use crate::version::Version;
 
 fn merged<'a>(changes: impl IntoIterator<Item = &'a Producers>) -> Producers {
     let mut table = Producers::default();
@@ -128,4 +130,28 @@ fn flushes_add_to_the_table_that_the_next_owner_gets_until_the_purge() {
         now_ms: 500,
     });
     assert_eq!(model.view().producers(StreamId(1)).unwrap(), None);
+}
+
+#[test]
+fn a_flush_of_few_producers_does_not_rewrite_a_large_table_from_version_5() {
+    for (version, rewrites) in [(4, 9), (5, 3)] {
+        let mut model = Model::with_active(&[1]);
+        model.ok(SetVersion {
+            version: Version(version),
+        });
+        let (mut changes, mut rows) = (Vec::new(), Vec::new());
+        for (key, end) in [1, 2, 1, 1, 1, 3, 2, 2, 2].into_iter().zip(1..) {
+            changes.push(stamp(key, end));
+            let mut flush = model.flush_of(&[(1, 1)]);
+            flush.streams[0].producers = Some(Box::new(stamp(key, end)));
+            model.ok(flush);
+            assert_eq!(
+                model.view().producers(StreamId(1)).unwrap(),
+                Some(expected(&changes))
+            );
+            rows.push(model.state.row::<StreamProducers>(&StreamId(1)).unwrap());
+        }
+        rows.dedup();
+        assert_eq!(rows.len(), rewrites);
+    }
 }

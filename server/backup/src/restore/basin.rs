@@ -19,8 +19,8 @@ use millrace_metadata::query::{BasinRecord, ChainLink, ManifestRecord, StreamEnt
 use millrace_metadata::record::Security;
 use millrace_metadata::record::segment::{ChainRow, SegmentObjectRow};
 use millrace_metadata::state::table::{
-    AppliedTable, BasinIds, Basins, Channels, ReadTable, SecurityTable, SegmentObjects, Segments,
-    StreamCounts, StreamNames, StreamProducers, Streams, Table, TrimmedStreams, VersionTable,
+    AppliedTable, BasinIds, Basins, Channels, ProducerChanges, ReadTable, SecurityTable, SegmentObjects,
+    Segments, StreamCounts, StreamNames, StreamProducers, Streams, Table, TrimmedStreams, VersionTable,
 };
 use millrace_metadata::state::txn::Txn;
 use millrace_raft::offline::Draft as Rows;
@@ -154,6 +154,7 @@ fn add_stream(
     txn.write::<StreamNames>(&(stream.basin, stream.name.clone()), entry);
     if stream.deletion.is_none() {
         copy_row::<TrimmedStreams>(all, &mut txn, &stream.id)?;
+        copy_row::<ProducerChanges>(all, &mut txn, &stream.id)?;
         copy_row::<StreamProducers>(all, &mut txn, &stream.id)?;
     }
     rows.commit(txn.into_changes())
@@ -214,6 +215,7 @@ fn add_segments(
                 live_bytes: 0,
                 packed_runs: 0,
                 packed_bytes: 0,
+                sorted: false,
                 committed_at_ms: object.committed_at_ms,
                 death: None,
             });

@@ -35,7 +35,7 @@ const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Prefixes of the keys that stay in the `system` family. A key in neither list is refused, so a new kind of row must
 /// be added to one.
-const KEPT: [&[u8]; 17] = [
+const KEPT: [&[u8]; 18] = [
     table::APPLIED,
     table::CELL,
     table::VERSION,
@@ -50,6 +50,7 @@ const KEPT: [&[u8]; 17] = [
     BasinHolders::PREFIX,
     StreamCounts::PREFIX,
     table::StreamProducers::PREFIX,
+    table::ProducerChanges::PREFIX,
     table::ReplacedStreams::PREFIX,
     Usage::PREFIX,
     StoredUsage::PREFIX,

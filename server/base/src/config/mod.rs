@@ -59,6 +59,8 @@ pub struct FlushLimits {
     pub portion_bytes_max: u64,
     /// A channel with more active streams flushes idle ones early and makes them dormant, to free their memory.
     pub active_streams: usize,
+    /// The same if their tables of producers take more memory than this.
+    pub producer_bytes: usize,
 }
 
 impl FlushLimits {
@@ -71,6 +73,7 @@ impl FlushLimits {
             unflushed_bytes_max: UNFLUSHED_FLUSHES_MAX * bytes,
             portion_bytes_max: u64::MAX,
             active_streams: usize::MAX,
+            producer_bytes: 128 << 20,
         }
     }
 }

@@ -29,7 +29,7 @@ const READ_PAUSE: Duration = Duration::from_secs(1);
 const READS_IN_TURN: u32 = 3;
 /// Streams that one commit names. More take several commits, each with objects of its own, because every other metadata
 /// command waits while one is applied.
-const SHARE_STREAMS_MAX: usize = 4096;
+const SHARE_STREAMS_MAX: usize = 1024;
 // Otherwise the compactor would join the objects of each large flush again.
 const _: () = assert!(SHARE_STREAMS_MAX as u64 > JOINED_RUNS_MAX / 2);
 /// A commit also ends once its tables of producers have this many bytes.

@@ -42,9 +42,10 @@ impl ChannelState {
         }
     }
 
-    /// Whether the channel has more active streams than the node's memory allows.
+    /// Whether the channel has more active streams or producers than the node's memory allows.
     pub fn is_crowded(&self) -> bool {
         self.streams.len() > self.limits.flush.active_streams
+            || self.producer_bytes > self.limits.flush.producer_bytes
     }
 
     /// Only flushed streams can become dormant. Makes a flush due if the channel is crowded and enough idle streams wait
@@ -55,7 +56,10 @@ impl ChannelState {
         }
         let streams = self.streams.values();
         let waiting = streams.filter(|it| it.touched_at <= idle_since && !it.is_cut());
-        if waiting.count() > self.limits.flush.active_streams / 4 {
+        let (count, bytes) = waiting.fold((0, 0), |(count, bytes), it| {
+            (count + 1, bytes + it.producer_bytes())
+        });
+        if count > self.limits.flush.active_streams / 4 || bytes > self.limits.flush.producer_bytes / 4 {
             self.unflushed.flush_soon();
         }
     }

@@ -117,6 +117,8 @@ pub struct ChannelState {
     epoch: Epoch,
     limits: ChannelLimits,
     streams: Streamlets,
+    /// The tables of producers at the last look for idle streams, and those that were opened since.
+    producer_bytes: usize,
     pipeline: Pipeline,
     recent: Recent,
     unflushed: Unflushed,
@@ -152,6 +154,7 @@ impl ChannelState {
             unflushed: Unflushed::new(flush, &log, unflushed, limits.flush.clone()),
             limits,
             streams,
+            producer_bytes: 0,
             pipeline: Pipeline::new(first_slot),
             log: Arc::new(log),
             buffer: FrameBuffer::new(),
@@ -172,6 +175,7 @@ impl ChannelState {
 
     /// Adds a streamlet that the metadata placed here. Does nothing if it is open already.
     pub fn open(&mut self, stream: StreamId, start: StreamletStart, writers: Writers, now: Instant) {
+        self.producer_bytes += start.producers.as_ref().map_or(0, |it| it.heap_bytes());
         self.streams
             .entry(stream)
             .or_insert_with(|| Box::new(Streamlet::new(start, writers, now)));
@@ -719,7 +723,12 @@ impl ChannelState {
     /// Streams that can be deactivated if they are idle, in any order.
     pub fn idle_streams(&mut self, now: Instant) -> Vec<StreamId> {
         let grace = self.limits.trims;
-        let streams = self.streams.iter_mut();
+        self.producer_bytes = self.streams.values().map(|it| it.producer_bytes()).sum();
+        let is_crowded = self.is_crowded();
+        let streams = self
+            .streams
+            .iter_mut()
+            .filter(|(_, it)| !(is_crowded && it.awaits_producer(now)));
         let may_deactivate =
             streams.filter_map(|(stream, it)| it.may_deactivate(now, grace).then_some(*stream));
         may_deactivate.collect()

@@ -10,6 +10,7 @@
 //!   fails is tried again in the next round. Until the index is complete, a round walks over all streams.
 //! - Expired access tokens are removed in the same rounds.
 
+mod batch;
 #[cfg(test)]
 mod tests;
 
@@ -18,17 +19,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use millrace_api::bug::{Bug, planted};
-use millrace_api::config::RetentionPolicy;
 use millrace_api::id::{NodeId, StreamId};
-use millrace_metadata::command::{DeleteEmptyStream, ForgetExpiredTokens};
-use millrace_metadata::query::{ChainLink, StreamRecord, TrimmedSegment};
+use millrace_metadata::command::{BULK_STREAMS_MAX, ForgetExpiredTokens};
+use millrace_metadata::query::{StreamRecord, TrimmedSegment};
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::Task;
-use millrace_server_base::deletions::{Cause, Deletions, StreamDeleter};
+use millrace_server_base::deletions::{Deletions, StreamDeleter};
 use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
@@ -37,8 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use super::share::{Crew, Share, ranges};
-use super::tolerate_refusal;
-use crate::drops::{Drops, finish_all, tolerate_unread};
+use crate::drops::{Drops, finish_all};
 use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Streams that are read at a time. Those of one page are worked on together, so that their commands share a commit.
@@ -114,7 +112,7 @@ impl Retention {
     }
 
     async fn serve_due(&self, shares: &[Share], drops: &Drops<'_>) -> Result<usize, MetaError> {
-        // `time_for_age` is never later than this, and `look_at` decides by it.
+        // `time_for_age` is never later than this, and `batch` decides by it.
         let Some(now_ms) = self.clock.earlier_ms().filter(|_| !shares.is_empty()) else {
             return Ok(0);
         };
@@ -123,23 +121,22 @@ impl Retention {
             let page = self.meta.state().due_streams(now_ms, after, PAGE)?;
             let Some(last) = page.last() else { return Ok(read) };
             after = Some(*last);
-            let mut jobs = Vec::new();
-            for due in page {
-                if is_among(due.stream, shares) {
-                    jobs.push(self.serve(due.stream, drops));
-                }
+            let mut own = Vec::new();
+            for due in page.iter().filter(|due| is_among(due.stream, shares)) {
+                read += 1;
+                own.extend(self.live_stream(due.stream)?);
             }
-            read += jobs.len();
-            finish_all(jobs).await?;
+            self.serve(&own, drops).await?;
             sleep(STEP_PAUSE).await;
         }
     }
 
-    async fn serve(&self, stream: StreamId, drops: &Drops<'_>) -> Result<(), MetaError> {
-        match self.live_stream(stream)? {
-            Some(stream) => self.look_at(&stream, drops).await,
-            None => Ok(()),
+    async fn serve(&self, streams: &[StreamRecord], drops: &Drops<'_>) -> Result<(), MetaError> {
+        let mut jobs = Vec::new();
+        for batch in streams.chunks(BULK_STREAMS_MAX) {
+            jobs.push(self.serve_batch(batch, drops));
         }
+        finish_all(jobs).await
     }
 
     fn live_stream(&self, stream: StreamId) -> Result<Option<StreamRecord>, MetaError> {
@@ -206,95 +203,24 @@ impl Retention {
     ) -> Result<usize, MetaError> {
         let (mut after, mut read) = (first.0.checked_sub(1).map(StreamId), 0);
         loop {
-            let page = self.meta.state().streams_after(after, PAGE)?;
-            let Some(last) = page.last() else { return Ok(read) };
+            let mut page = self.meta.state().streams_after(after, PAGE)?;
+            let Some(last) = page.last().map(|last| last.id) else {
+                return Ok(read);
+            };
             read += page.len();
-            after = Some(last.id);
-            for stream in page {
-                if end.is_some_and(|end| stream.id >= end) {
-                    return Ok(read);
-                }
-                if stream.deletion.is_some() {
-                    continue;
-                }
-                if is_among(stream.id, shortened) {
-                    self.note_if_mostly_trimmed(&stream);
-                }
-                if is_among(stream.id, retained) {
-                    self.look_at(&stream, drops).await?;
-                }
+            after = Some(last);
+            let is_in_range = |stream: StreamId| end.is_none_or(|end| stream < end);
+            page.retain(|stream| is_in_range(stream.id) && stream.deletion.is_none());
+            for stream in page.iter().filter(|stream| is_among(stream.id, shortened)) {
+                self.note_if_mostly_trimmed(stream);
+            }
+            page.retain(|stream| is_among(stream.id, retained));
+            self.serve(&page, drops).await?;
+            if !is_in_range(last) {
+                return Ok(read);
             }
             sleep(STEP_PAUSE).await;
         }
-    }
-
-    async fn look_at(&self, stream: &StreamRecord, drops: &Drops<'_>) -> Result<(), MetaError> {
-        if let Some(command) = self.ttls.expiry(stream)? {
-            tolerate_refusal(self.deleter.delete_expired(stream, command).await)?;
-            return self.tell_owner(stream.id).await;
-        }
-        // Dropping the last record starts the delete-on-empty timer at the earlier clock.
-        if stream.config.delete_on_empty_min_age_secs > 0 && self.clock.is_disputed() {
-            drops.round.postpone(1);
-            return Ok(());
-        }
-        if let RetentionPolicy::Age(age_secs) = stream.config.retention {
-            let age_ms = if planted(Bug::RetainedTooShort) {
-                0
-            } else {
-                age_secs.saturating_mul(1000)
-            };
-            let Some(now_ms) = self.clock.time_for_age(age_ms) else {
-                return Ok(());
-            };
-            if let Some(horizon_ms) = now_ms.checked_sub(age_ms) {
-                self.expire(stream, horizon_ms, now_ms, drops).await?;
-            }
-        }
-        let min_age_ms = stream.config.delete_on_empty_min_age_secs.saturating_mul(1000);
-        let Some(now_ms) = self.clock.time_for_age(min_age_ms) else {
-            return Ok(());
-        };
-        let empty_for_ms = stream.empty_since_ms.map(|since| now_ms.saturating_sub(since));
-        let is_due = empty_for_ms.is_some_and(|for_ms| for_ms >= min_age_ms);
-        let may_be_empty = stream.open.is_none() || planted(Bug::DeletedUnlessEmpty);
-        if min_age_ms > 0 && is_due && may_be_empty {
-            let command = DeleteEmptyStream {
-                stream: stream.id,
-                now_ms,
-            };
-            if tolerate_refusal(self.deleter.delete_empty(stream, command).await)?.is_some() {
-                tracing::info!(stream = %stream.name, "deleting an empty stream (delete-on-empty)");
-            }
-        }
-        Ok(())
-    }
-
-    /// Drops records that were appended before the horizon.
-    async fn expire(
-        &self,
-        stream: &StreamRecord,
-        horizon_ms: u64,
-        now_ms: u64,
-        drops: &Drops<'_>,
-    ) -> Result<(), MetaError> {
-        let id = stream.id;
-        // Looks from the trim point on: below it, old records may still stand in a segment with younger ones, and they
-        // expired already.
-        let oldest = self.meta.state().chain(id, stream.trim, 1)?.into_iter().next();
-        let old_part = oldest.and_then(|link| link.first_old_part(horizon_ms));
-        if old_part.is_some_and(|end| end > stream.trim) {
-            let is_old = |link: &ChainLink| link.first_old_part(horizon_ms).is_some();
-            let turn = drops.turn(id, is_old).await?;
-            let expired = self.chains.expire(id, horizon_ms, now_ms).await;
-            drop(turn);
-            // Some of it may be gone when the rest is not.
-            self.tell_owner(id).await?;
-            if tolerate_unread(id, expired, drops.round)? {
-                self.deletions.count(Cause::Retention);
-            }
-        }
-        Ok(())
     }
 
     /// Tells the owner, which answers from memory too and does not know how old its records are. An owner that cannot

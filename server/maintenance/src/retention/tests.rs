@@ -1,11 +1,11 @@
 //! The streams and records of the fixture are from 1970, so the default retention has passed.
 
 use millrace_api::access::{Expiry, Scope};
-use millrace_api::config::StreamConfig;
+use millrace_api::config::{RetentionPolicy, StreamConfig};
 use millrace_api::durable;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_metadata::command::{
-    CreateDurableStream, CreateMode, CreateStream, DeactivateStream, ExpireStream, FlushedRecords,
+    CreateDurableStream, CreateMode, CreateStream, DeactivateStream, DeleteDueStreams, FlushedRecords,
     IssueToken, RenewStream, SetVersion,
 };
 use millrace_metadata::query::{AccessTokenRecord, DurableSettings};
@@ -23,12 +23,14 @@ struct Unaudited(Meta);
 
 #[async_trait::async_trait]
 impl StreamDeleter for Unaudited {
-    async fn delete_expired(&self, _: &StreamRecord, command: ExpireStream) -> Result<(), MetaError> {
-        self.0.propose(command).await.map(drop)
-    }
-
-    async fn delete_empty(&self, _: &StreamRecord, command: DeleteEmptyStream) -> Result<(), MetaError> {
-        self.0.propose(command).await.map(drop)
+    async fn delete_due(&self, _: &[StreamRecord], command: DeleteDueStreams) -> Result<(), MetaError> {
+        if self.0.version()?.has(Feature::BatchedEndings) {
+            return self.0.propose(command).await.map(drop);
+        }
+        for one in command.empty {
+            self.0.propose(one).await?;
+        }
+        Ok(())
     }
 }
 
@@ -94,7 +96,6 @@ async fn a_round_reads_no_stream_that_is_not_due() {
 
 #[tokio::test]
 async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
-    // The walk commits one command at a time.
     let count = 2 * PAGE as u128 + 1;
     for is_indexed in [false, true] {
         let fixture = Fixture::new().await;
@@ -108,7 +109,14 @@ async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
         if is_indexed {
             fixture.index().await;
         }
+        let before = fixture.cell.meta.applied_index();
         retention(&fixture).pass(&Round::default()).await.unwrap();
+        let entries = fixture.cell.meta.applied_index() - before;
+        assert_eq!(
+            entries,
+            if is_indexed { 6 } else { 10 },
+            "one for each page and kind, or for each stream"
+        );
         assert!(old.iter().all(|stream| record(&fixture, *stream).trim == 1));
         assert!(
             empty

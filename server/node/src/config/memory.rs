@@ -190,6 +190,8 @@ pub(super) fn divide(
     }
     let streams = limit.bytes / PER_ACTIVE_STREAM / channels_expected(config);
     config.flush.active_streams = usize::try_from(streams).unwrap_or(usize::MAX);
+    config.flush.producer_bytes =
+        (limit.share(8) / channels_expected(config)).min(config.flush.producer_bytes as u64) as usize;
     let fitting = usize::try_from(limit.bytes / PER_CONNECTION).unwrap_or(usize::MAX);
     if !given.contains(&"connections_max") {
         config.connections.count = config.connections.count.min(fitting);
@@ -446,6 +448,7 @@ mod tests {
             (8, 64 << 10)
         );
         assert_eq!(config.flush.active_streams, 16_384);
+        assert_eq!(config.flush.producer_bytes, 8 << 20);
         assert_eq!(within("channels = 4", Some(REFERENCE)).flush.active_streams, 4096);
     }
 

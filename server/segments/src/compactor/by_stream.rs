@@ -23,8 +23,8 @@ use crate::compactor::interleaved::{Span, worth_it};
 
 /// Bytes of a batch, unless an object is closed before.
 const BATCH_BYTES: u64 = 32 << 20;
-/// Runs of a batch.
-const BATCH_RUNS: usize = JOINED_RUNS_MAX as usize;
+/// Runs of a batch. Each stream in it has several.
+const BATCH_RUNS: usize = 4 * JOINED_RUNS_MAX as usize;
 
 /// A walk over some objects, stream by stream.
 pub struct Walk {
@@ -35,6 +35,7 @@ pub struct Walk {
 }
 
 /// Where a run is.
+#[derive(Clone, Copy)]
 struct RunAddress {
     stream: StreamId,
     first_seq: SeqNum,
@@ -66,6 +67,9 @@ impl Compactor {
             }));
         }
         runs.sort_unstable_by_key(|run| (run.stream, run.first_seq));
+        // A stream with one run has nothing to join, so its rows need not be read.
+        let streams = runs.chunk_by(|one, next| one.stream == next.stream);
+        let runs = streams.filter(|runs| runs.len() > 1).flatten().copied().collect();
         Ok(Walk { runs, done: 0 })
     }
 
@@ -99,6 +103,10 @@ fn parts_worth_it(group: &[SegmentRecord]) -> Vec<Vec<SegmentRecord>> {
 }
 
 impl Walk {
+    pub fn is_complete(&self) -> bool {
+        self.done == self.runs.len()
+    }
+
     /// The runs of the next streams, up to `bytes_max` unless a single run has more; none at the end. A stream is
     /// divided only if it has more by itself.
     fn next(&mut self, bytes_max: u64) -> &[RunAddress] {

@@ -23,9 +23,9 @@ pub(super) const MERGED_MAX: usize = 16;
 const MERGED_BYTES_MAX: u64 = 64 << 20;
 /// The most runs of one object. One with more than [`JOINED_RUNS_MAX`] live ones is rewritten in several commits.
 pub(super) const MERGED_RUNS_MAX: u64 = FLUSH_STREAMS_MAX as u64;
-/// Runs in one commit of any compaction. Each may be another stream's, and all other metadata commands wait while they
+/// Runs in one commit that joins objects. Each may be another stream's, and all other metadata commands wait while they
 /// are applied. Small objects with more than half as many are [interleaved](super::interleaved) instead.
-pub const JOINED_RUNS_MAX: u64 = 4096;
+pub const JOINED_RUNS_MAX: u64 = 1024;
 /// An object is mostly dead if less than one part in this many is live.
 const LIVE_PART_MIN: u64 = 4;
 /// One part in this many of a small object's bound: smaller objects are not worth copying, because there is little to
@@ -183,6 +183,7 @@ mod tests {
             live_bytes,
             packed_runs: 0,
             packed_bytes: 0,
+            sorted: false,
             committed_at_ms: seq,
             dead_at_ms: None,
         }
@@ -225,7 +226,7 @@ mod tests {
             live_runs,
             ..object(seq, 1 << 20, 1 << 20)
         };
-        let all: Vec<_> = (1..6).map(|seq| many(seq, 1500)).collect();
+        let all: Vec<_> = (1..6).map(|seq| many(seq, 400)).collect();
         assert_eq!(chosen(&all), [1, 2]);
         assert_eq!(chosen(&all[..2]), [] as [u64; 0], "too few, and more would fit");
         let full = many(0, JOINED_RUNS_MAX / 2 + 1);

@@ -52,11 +52,13 @@ impl Interleaved {
     }
 }
 
-/// Whether the object is interleaved: too large to be joined as a whole, with runs that are small on average.
+/// Whether the object is interleaved: too large to be joined as a whole, with runs that are small on average, and not
+/// sorted yet.
 pub fn is_interleaved(object: &SegmentObjectRecord, small_bytes: u64) -> bool {
     let many = object.live_runs > JOINED_RUNS_MAX / 2;
     let run_bytes = object.live_bytes / object.live_runs.max(1);
     may_be_taken(object)
+        && !object.sorted
         && object.live_runs > 1
         && run_bytes < small_bytes
         && (many || object.live_bytes >= small_bytes)
@@ -162,6 +164,7 @@ mod tests {
             live_bytes,
             packed_runs: 0,
             packed_bytes: 0,
+            sorted: false,
             committed_at_ms: 1,
             dead_at_ms: None,
         };
@@ -173,7 +176,7 @@ mod tests {
         );
         assert!(!is_interleaved(&object(3, 24 << 20), SMALL), "its runs are large");
         assert!(
-            !is_interleaved(&object(1000, SMALL - 1), SMALL),
+            !is_interleaved(&object(500, SMALL - 1), SMALL),
             "small objects are merged whole"
         );
         assert!(
@@ -185,6 +188,11 @@ mod tests {
             ..object(2, SMALL)
         };
         assert!(!is_interleaved(&packed, SMALL));
+        let sorted = SegmentObjectRecord {
+            sorted: true,
+            ..object(2, SMALL)
+        };
+        assert!(!is_interleaved(&sorted, SMALL));
     }
 
     #[test]

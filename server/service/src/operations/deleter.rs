@@ -1,9 +1,14 @@
 //! Deletions of streams that no client asked for. Each is recorded in the audit log and counted.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
+use futures::future::join_all;
 use millrace_api::access::Operation;
-use millrace_metadata::command::{DeleteEmptyStream, ExpireStream, Outcome, Proposal, StreamProvisioned};
+use millrace_api::id::StreamId;
+use millrace_metadata::command::{Command, DeleteDueStreams, Outcome, Response};
 use millrace_metadata::query::StreamRecord;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::{Cause, StreamDeleter};
 
@@ -11,55 +16,87 @@ use super::Frontend;
 use crate::audit::{Detail, Subject};
 use crate::context::RequestContext;
 
-/// Background deletions in flight. They leave room for requests in each write of the Raft log.
-pub(super) const BACKGROUND_DELETIONS_MAX: usize = 128;
+/// Single deletions of one batch that are in flight. They leave room for requests in each write of the Raft log.
+const SINGLES_MAX: usize = 64;
 
 #[async_trait]
 impl StreamDeleter for Frontend {
-    async fn delete_expired(&self, stream: &StreamRecord, command: ExpireStream) -> Result<(), MetaError> {
-        let _turn = self.background_deletions.acquire().await;
-        self.delete_unasked(stream, command, Cause::of_expiry(stream))
-            .await
-    }
-
-    async fn delete_empty(&self, stream: &StreamRecord, command: DeleteEmptyStream) -> Result<(), MetaError> {
-        let _turn = self.background_deletions.acquire().await;
-        self.delete_unasked(stream, command, Cause::Empty).await
+    async fn delete_due(&self, streams: &[StreamRecord], command: DeleteDueStreams) -> Result<(), MetaError> {
+        let records: BTreeMap<_, _> = streams.iter().map(|stream| (stream.id, stream)).collect();
+        let mut singles: Vec<(Command, _)> = Vec::new();
+        for one in &command.expired {
+            let stream = records[&one.stream];
+            singles.push((one.clone().into(), (stream, Cause::of_expiry(stream))));
+        }
+        for one in &command.empty {
+            singles.push((one.clone().into(), (records[&one.stream], Cause::Empty)));
+        }
+        if self.meta.version()?.has(Feature::BatchedEndings) {
+            let causes = singles.into_iter().map(|(_, cause)| cause).collect();
+            return self.delete_unasked(command.into(), causes).await;
+        }
+        for group in singles.chunks(SINGLES_MAX) {
+            let mut jobs = Vec::new();
+            for (command, cause) in group {
+                jobs.push(self.delete_unasked(command.clone(), vec![*cause]));
+            }
+            for result in join_all(jobs).await {
+                if !matches!(result, Err(MetaError::Refused(_))) {
+                    result?;
+                }
+            }
+        }
+        Ok(())
     }
 }
 
 impl Frontend {
-    pub(super) async fn delete_unasked<P>(
+    /// Proposes a command that may delete these streams.
+    pub(super) async fn delete_unasked(
         &self,
-        stream: &StreamRecord,
-        command: P,
-        cause: Cause,
-    ) -> Result<(), MetaError>
-    where
-        P: Proposal<Reply = StreamProvisioned> + Send + 'static,
-    {
-        let basin = self
-            .meta
-            .state()
-            .at_once(|state| state.basin_by_id(stream.basin))?;
-        let subject = Subject {
-            basin: basin.map(|basin| basin.name),
-            stream: Some(stream.name.clone()),
-            ..Subject::default()
-        };
-        let event = (
-            Operation::DeleteStream,
-            subject.with(Detail::Deletion {
-                cause: cause.as_str(),
-            }),
-        );
-        let is_deleted = |reply: &StreamProvisioned| reply.outcome != Outcome::Noop;
+        command: Command,
+        streams: Vec<(&StreamRecord, Cause)>,
+    ) -> Result<(), MetaError> {
+        let (mut events, mut basins) = (BTreeMap::new(), BTreeMap::new());
+        for (stream, cause) in &streams {
+            let basin = basins.entry(stream.basin).or_insert(None);
+            if basin.is_none() {
+                *basin = self
+                    .meta
+                    .state()
+                    .basin_by_id(stream.basin)?
+                    .map(|basin| basin.name);
+            }
+            let subject = Subject {
+                basin: basin.clone(),
+                stream: Some(stream.name.clone()),
+                ..Subject::default()
+            };
+            let cause = cause.as_str();
+            events.insert(
+                stream.id,
+                (Operation::DeleteStream, subject.with(Detail::Deletion { cause })),
+            );
+        }
         let reply = self.propose(RequestContext::internal(), command, move |reply| {
-            is_deleted(reply).then_some(event)
+            Vec::from_iter(marked(reply).iter().filter_map(|id| events.remove(id)))
         });
-        if is_deleted(&reply.await?) {
-            self.deletions.count(cause);
+        let marked = marked(&reply.await?);
+        for (stream, cause) in streams.iter().filter(|(stream, _)| marked.contains(&stream.id)) {
+            self.deletions.count(*cause);
+            if *cause == Cause::Empty {
+                tracing::info!(stream = %stream.name, "deleting an empty stream (delete-on-empty)");
+            }
         }
         Ok(())
+    }
+}
+
+/// The streams that a command has marked as deleting.
+fn marked(response: &Response) -> Vec<StreamId> {
+    match response {
+        Response::StreamsMarked(reply) => reply.marked.iter().map(|(id, _)| *id).collect(),
+        Response::Stream(reply) if reply.outcome != Outcome::Noop => vec![reply.stream.id],
+        _ => Vec::new(),
     }
 }

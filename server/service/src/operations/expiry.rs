@@ -187,7 +187,7 @@ impl Frontend {
                 Some(Step::Renew(command)) => self.ttls.renew(command).await,
                 // If a renewal has won, this use may still need its own.
                 Some(Step::Expire(command)) => {
-                    self.delete_unasked(&latest, command, Cause::of_expiry(&latest))
+                    self.delete_unasked(command.into(), vec![(&latest, Cause::of_expiry(&latest))])
                         .await
                 }
             };

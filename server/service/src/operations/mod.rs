@@ -70,7 +70,6 @@ use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 use millrace_server_segments::reader::SegmentReader;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
@@ -118,7 +117,6 @@ pub struct Frontend {
     followed: TailFanOut,
     admission: Admission,
     deadline_locks: Mutex<expiry::DeadlineLocks>,
-    background_deletions: Semaphore,
     pub deletions: Deletions,
     idle_writers: durable::IdleWriters,
     early_flushes: Mutex<flushes::EarlyFlushes>,
@@ -136,7 +134,6 @@ impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
         Self {
             deadline_locks: Default::default(),
-            background_deletions: Semaphore::new(deleter::BACKGROUND_DELETIONS_MAX),
             deletions: Deletions::default(),
             idle_writers: Default::default(),
             early_flushes: Mutex::default(),

@@ -170,3 +170,22 @@ fn a_closed_stream_lets_no_reader_wait_and_takes_only_trims() {
         1
     );
 }
+
+#[test]
+fn producers_beyond_the_budget_make_a_stream_dormant_unless_one_waits() {
+    let mut channel = Channel::new();
+    channel.state.limits.flush.producer_bytes = 1024;
+    for (keys, is_crowded) in [(0..2, false), (2..30, true)] {
+        for key in keys {
+            channel.outcome(by(key, 0, 0)).unwrap();
+        }
+        assert_eq!(channel.state.idle_streams(channel.now), []);
+        channel.state.flush_idle_if_crowded(channel.now);
+        assert_eq!(channel.state.is_flush_due(channel.now), is_crowded);
+    }
+    let plan = channel.state.begin_flush(channel.now);
+    channel.state.flushed(plan.seq, 77);
+    assert_eq!(channel.state.idle_streams(channel.now).len(), 1);
+    assert_eq!(channel.outcome(by(99, 0, 1)), Err(Reason::Gap(0)));
+    assert_eq!(channel.state.idle_streams(channel.now), []);
+}

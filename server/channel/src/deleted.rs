@@ -1,0 +1,65 @@
+//! Closes the streamlets of deleted streams in the metadata. Those that come while an entry is in flight share the next.
+//!
+//! The channel has stopped answering for them before. If it ends first, the next owner closes them.
+
+use std::collections::VecDeque;
+
+use futures::future::join_all;
+use millrace_api::id::{StreamId, StreamletId};
+use millrace_metadata::command::{BULK_STREAMS_MAX, CloseStreamlet, CloseStreamlets, Command};
+use millrace_metadata::version::Feature;
+use millrace_raft::group::Meta;
+
+use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
+
+#[derive(Default)]
+pub(super) struct Deleted {
+    queue: VecDeque<CloseStreamlet>,
+    is_in_flight: bool,
+}
+
+impl ChannelTask {
+    pub(super) fn close_deleted(&mut self, stream: StreamId, streamlet: StreamletId) {
+        self.waiting.deleted.queue.push_back(CloseStreamlet {
+            stream,
+            streamlet,
+            channel: self.id,
+            epoch: self.epoch,
+        });
+        if !self.waiting.deleted.is_in_flight {
+            self.close_next_group();
+        }
+    }
+
+    /// Call it only when no group is in flight.
+    pub(super) fn close_next_group(&mut self) {
+        let Deleted { queue, is_in_flight } = &mut self.waiting.deleted;
+        let streams: Vec<_> = queue.drain(..queue.len().min(BULK_STREAMS_MAX)).collect();
+        *is_in_flight = !streams.is_empty();
+        if streams.is_empty() {
+            return;
+        }
+        let meta = self.meta.clone();
+        self.waiting.spawn(async move {
+            if meta
+                .version()
+                .is_ok_and(|version| version.has(Feature::BatchedEndings))
+            {
+                close(&meta, CloseStreamlets { streams }.into()).await;
+            } else {
+                join_all(streams.into_iter().map(|one| close(&meta, one.into()))).await;
+            }
+            JobDone::Closed
+        });
+    }
+}
+
+pub(super) async fn close(meta: &Meta, command: Command) {
+    while let Err(error) = meta.propose(command.clone()).await {
+        if !error.retryable() {
+            tracing::warn!(%error, "failed to close a deleted stream");
+            return;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
