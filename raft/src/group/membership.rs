@@ -109,8 +109,8 @@ impl Meta {
                 directory: None,
             }];
         };
-        let metrics = raft.metrics().borrow_watched().clone();
-        members_of(metrics.membership_config.membership())
+        let stored = raft.metrics().borrow_watched().membership_config.clone();
+        members_of(stored.membership())
     }
 
     /// Number of entries that a node lacks. `None` if this node does not lead, or does not know.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use millrace_api::id::NodeId;
 use millrace_metadata::codec::DecodeError;
-use millrace_metadata::record::MemberNode;
+use millrace_metadata::record::{MemberNode, is_transient};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -15,7 +15,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{Call, Followed, Peer, Pieces, Transfers, Transport, TransportError};
 use crate::codec::rpc;
@@ -56,6 +56,16 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             followed: self.followed.clone(),
             transfers: self.transfers.clone(),
             failure_logged_at: None,
+            next_heartbeat: None,
+        }
+    }
+
+    /// The library confirms each read and lease with a heartbeat to every member, so that their number would grow with
+    /// the square of the frontends. Only the answers of voters count, so the others can wait.
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Link {
+        Link {
+            next_heartbeat: is_transient(NodeId(target), None).then(Instant::now),
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -70,6 +80,8 @@ pub struct Link {
     followed: Followed,
     transfers: Transfers,
     failure_logged_at: Option<Instant>,
+    /// The earliest time for the next request, on a link that carries only heartbeats to a frontend or worker.
+    next_heartbeat: Option<Instant>,
 }
 
 impl Link {
@@ -139,6 +151,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+        if let Some(at) = self.next_heartbeat {
+            sleep_until(at).await;
+            // The wait counts toward the library's time limit, which is one heartbeat interval.
+            self.next_heartbeat = Some(Instant::now() + option.hard_ttl() / 3);
+        }
         let encoded = rpc::encode_append(&request);
         // The library's time limit is that of a heartbeat. A large entry gets more time: if it failed again and again,
         // the log could not go on.
@@ -216,7 +233,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let pieces = pieces(&offered.snapshot, self.blocking);
         let to = self.peer();
         let transfer = self.transfers.begin(to.node.0, offered.snapshot.index());
-        let sending = self.transport.send_snapshot(&to, opening, pieces);
+        let sending = async {
+            let _turn = self.transfers.turn(to.node).await;
+            self.transport.send_snapshot(&to, opening, pieces).await
+        };
         let answer = tokio::select! {
             answer = sending => answer,
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -242,4 +262,46 @@ fn pieces(snapshot: &Arc<Snapshot>, blocking: Blocking) -> Pieces {
         }
     };
     stream::unfold(Some(snapshot.pieces()), next).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_metadata::record::FRONTENDS_FROM;
+
+    use super::*;
+    use crate::network::NoNetwork;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_heartbeats_to_frontends_and_workers_are_spaced() {
+        let mut network = Network {
+            transport: Arc::new(NoNetwork),
+            blocking: Blocking::default(),
+            book: Book::default(),
+            followed: Followed::start(),
+            transfers: Transfers::default(),
+        };
+        let node = MemberNode {
+            address: String::new(),
+            directory: None,
+        };
+        for (mut link, seconds) in [
+            (network.new_heartbeat_client(FRONTENDS_FROM, &node).await, 2),
+            (network.new_heartbeat_client(2, &node).await, 0),
+            (network.new_client(FRONTENDS_FROM, &node).await, 0),
+        ] {
+            let began = Instant::now();
+            for _ in 0..3 {
+                let request = AppendEntriesRequest {
+                    vote: Vote::new_committed(1, 1),
+                    prev_log_id: None,
+                    entries: Vec::new(),
+                    leader_commit: None,
+                };
+                link.append_entries(request, RPCOption::new(Duration::from_secs(3)))
+                    .await
+                    .unwrap_err();
+            }
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
+    }
 }

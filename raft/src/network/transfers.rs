@@ -3,8 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use millrace_api::id::NodeId;
+use millrace_metadata::record::is_transient;
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
+
+/// Snapshots that travel to frontends and workers at a time. They share the threads that renew leases.
+const TURNS: usize = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
@@ -26,8 +32,20 @@ pub enum Stage {
 }
 
 /// Clones share the transfers.
-#[derive(Clone, Default)]
-pub struct Transfers(Arc<Mutex<BTreeMap<u64, Transfer>>>);
+#[derive(Clone)]
+pub struct Transfers {
+    all: Arc<Mutex<BTreeMap<u64, Transfer>>>,
+    turns: Arc<Semaphore>,
+}
+
+impl Default for Transfers {
+    fn default() -> Self {
+        Self {
+            all: Arc::default(),
+            turns: Arc::new(Semaphore::new(TURNS)),
+        }
+    }
+}
 
 /// A transfer under way. It is abandoned if this is dropped before it has [ended](Self::end).
 pub struct Sending {
@@ -38,7 +56,7 @@ pub struct Sending {
 
 impl Transfers {
     pub fn begin(&self, node: u64, index: u64) -> Sending {
-        let mut all = self.0.lock();
+        let mut all = self.all.lock();
         let before = all.remove(&node);
         let number = before.as_ref().map_or(0, |before| before.number + 1);
         let transfer = Transfer {
@@ -55,13 +73,21 @@ impl Transfers {
         }
     }
 
+    /// Hold the result while sending. A node that may become a voter never waits.
+    pub async fn turn(&self, node: NodeId) -> Option<SemaphorePermit<'_>> {
+        if !is_transient(node, None) {
+            return None;
+        }
+        Some(self.turns.acquire().await.expect("it is never closed"))
+    }
+
     pub fn to(&self, node: u64) -> Option<Transfer> {
-        self.0.lock().get(&node).cloned()
+        self.all.lock().get(&node).cloned()
     }
 
     /// Forgets the transfers that have ended, except those to members for which `is_wanted` holds.
     pub fn retain(&self, is_wanted: impl Fn(u64) -> bool) {
-        let mut all = self.0.lock();
+        let mut all = self.all.lock();
         all.retain(|node, transfer| transfer.stage == Stage::Sending || is_wanted(*node));
     }
 }
@@ -79,7 +105,7 @@ impl Sending {
     }
 
     fn update(&self, change: impl FnOnce(&mut Transfer)) {
-        let mut all = self.transfers.0.lock();
+        let mut all = self.transfers.all.lock();
         let is_this = |it: &&mut Transfer| it.number == self.number && it.stage == Stage::Sending;
         if let Some(transfer) = all.get_mut(&self.node).filter(is_this) {
             change(transfer);
@@ -90,5 +116,24 @@ impl Sending {
 impl Drop for Sending {
     fn drop(&mut self) {
         self.update(|transfer| transfer.stage = Stage::Abandoned);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use millrace_metadata::record::FRONTENDS_FROM;
+
+    use super::*;
+
+    #[test]
+    fn frontends_wait_for_a_turn_and_voters_do_not() {
+        let transfers = Transfers::default();
+        let turn = |node| transfers.turn(NodeId(node)).now_or_never();
+        let mut sending: Vec<_> = (0..30).filter_map(|n| turn(FRONTENDS_FROM + n)).collect();
+        assert_eq!(sending.len(), TURNS);
+        assert!(turn(2).is_some());
+        sending.pop();
+        assert!(turn(FRONTENDS_FROM).is_some());
     }
 }

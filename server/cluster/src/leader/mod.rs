@@ -274,6 +274,8 @@ impl Control {
             // The group is slow to hear of it.
             tokio::time::sleep(self.shared.timing.ttl).await;
         }
+        // Together, so that many lost frontends do not delay the release of channels.
+        let mut expiries = Vec::new();
         for (node, incarnation) in ended {
             tracing::warn!(%node, %incarnation, "the node stopped sending heartbeats and its lease expired; releasing its channels");
             let expire = ExpireNode {
@@ -282,8 +284,9 @@ impl Control {
                 term,
                 leader: meta.node(),
             };
-            meta.propose(expire).await?;
+            expiries.push(meta.propose(expire));
         }
+        futures::future::try_join_all(expiries).await?;
         let nodes = meta.state().nodes()?;
         self.supply_channels(&nodes).await?;
         if let Some(term) = self.term().as_mut() {
