@@ -1,10 +1,11 @@
-"""Instructions and allocations per operation, counted by Callgrind."""
+"""Instructions and allocations per operation, counted by Callgrind, and the counts of metadata_counts.py."""
 
 import re
 import time
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
 
+import metadata_counts
 import posts
 import wrk
 from load import Load
@@ -73,17 +74,20 @@ def measure(server: posts.PostServer, streams: int, options: Namespace) -> tuple
 
 def add_options(parser: ArgumentParser) -> None:
     add_number(parser, "--requests", 300, "counted requests of each kind")
+    parser.add_argument("--only", choices=["allocations", "metadata"], help="run one part; metadata needs no Callgrind")
 
 
 def run(options: Namespace) -> list[Table]:
-    table = Table()
+    table, metadata = Table(), Table()
     for _ in range(options.rounds):
-        for name, server, streams, most in OPERATIONS:
+        for name, server, streams, most in OPERATIONS if options.only != "metadata" else []:
             instructions, allocations = measure(server, streams, options)
             table.add({"operation": name, "instructions": instructions, "allocations": allocations, "limit": most})
             if allocations > most:
                 raise RuntimeError(f"{name} takes {allocations:.1f} allocations, and the limit in counts.py is {most}")
-    return [table]
+        if options.only != "allocations":
+            metadata_counts.measure(options.dir, metadata)
+    return [table, metadata]
 
 
-BENCHMARK = Benchmark("counts", "instructions and allocations per request, under Callgrind", add_options, run)
+BENCHMARK = Benchmark("counts", "allocations per request, and Raft entries and rows per stream", add_options, run)

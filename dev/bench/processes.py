@@ -83,6 +83,10 @@ class Process:
         """User and system time so far, including that of children that have ended."""
         return sum(int(ticks) for pid in self.pids() for ticks in _stat(pid)[11:15]) / TICKS
 
+    def written_bytes(self) -> int:
+        """To files on a disk, in whole pages."""
+        return sum(_field(pid, "io", "write_bytes:") for pid in self.pids())
+
     def peak_mib(self) -> float:
         return sum(map(peak_mib, self.pids()))
 
@@ -107,8 +111,12 @@ def peak_mib(pid: int) -> float:
 
 
 def _status_mib(pid: int, field: str) -> float:
-    lines = _proc(pid, "status").splitlines()
-    return sum(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
+    return _field(pid, "status", field) / 1024
+
+
+def _field(pid: int, file: str, field: str) -> int:
+    lines = _proc(pid, file).splitlines()
+    return sum(int(line.split()[1]) for line in lines if line.startswith(field))
 
 
 def _stat(pid: int) -> list[str]:

@@ -12,8 +12,10 @@ import copy_kills
 import copy_rate
 import counts
 import followers
+import frontends
 import measure
 import page
+import steady
 import store_requests
 import ttl
 import versus
@@ -27,6 +29,8 @@ BENCHMARKS = [
     followers.BENCHMARK,
     ttl.BENCHMARK,
     churn.BENCHMARK,
+    steady.BENCHMARK,
+    frontends.BENCHMARK,
     counts.BENCHMARK,
     store_requests.BENCHMARK,
     *measure.BENCHMARKS,

@@ -15,13 +15,12 @@ from processes import Process, free_port
 from programs import output
 from report import progress
 
-START_SECONDS = 120
-
 
 class Server:
     name: str
     # Its durability setting, in its own terms.
     durability = "default"
+    start_seconds = 120
 
     def program(self) -> str:
         """Installs or builds the program if necessary."""
@@ -69,9 +68,15 @@ class Instance(Process):
 
     def start(self) -> None:
         """Returns once it serves."""
+        self.spawn()
+        self.wait_until_ready()
+
+    def spawn(self) -> None:
         self.command = self.server.command(self.directory, self.port)
         super().start()
-        deadline = time.monotonic() + START_SECONDS
+
+    def wait_until_ready(self) -> None:
+        deadline = time.monotonic() + self.server.start_seconds
         while self.is_running() and time.monotonic() < deadline:
             with suppress(*FAILURES):
                 socket.create_connection(("127.0.0.1", self.port)).close()
@@ -97,13 +102,19 @@ def scratch(name: str, parent: Path) -> Iterator[Path]:
 
 
 @contextmanager
-def running(server: Server, parent: Path) -> Iterator[Instance]:
-    """Starts the server in an empty directory, and stops it afterwards."""
+def unstarted(server: Server, parent: Path) -> Iterator[Instance]:
+    """An instance in an empty directory, which is stopped afterwards."""
     server.program()
     with scratch(server.name, parent) as directory:
         instance = Instance(server, directory)
         try:
-            instance.start()
             yield instance
         finally:
             instance.stop()
+
+
+@contextmanager
+def running(server: Server, parent: Path) -> Iterator[Instance]:
+    with unstarted(server, parent) as instance:
+        instance.start()
+        yield instance
