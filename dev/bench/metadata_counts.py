@@ -27,8 +27,8 @@ LIFETIME = 10
 TIMERS = ["flush-interval", "idle-timeout", "housekeeping-interval", "deletion-grace", "reader-grace", "trim-grace"]
 SHORT_TIMERS = [f"--{timer}=1s" for timer in TIMERS]
 QUIET_SECONDS = 4
-# Compaction considers sorting once it has 8 objects with more than 2,048 streams each.
-FLUSHES, FLUSH_STREAMS = 8, 2100
+# Compaction considers sorting once it has 8 objects with more than 512 streams each.
+FLUSHES, FLUSH_STREAMS = 8, 2048
 CONNECTIONS = 64
 MAX_WAIT = 300
 

@@ -142,7 +142,7 @@ part_checks-build() { ## The optimized programs that the following parts share
   use_checks
 }
 
-part_counts() { ## Allocations per request stay within their limits; also prints instructions
+part_counts() { ## Allocations per request, and metadata rows and entries per stream, stay within their limits; also prints instructions
   use_checks
   MILLRACE=$MILLRACE_BIN python3 -B dev/bench/run.py counts "$@"
 }

@@ -9,7 +9,12 @@ const PARENT_BYTES: u64 = 8 << 20;
 
 /// Applies the parts of `memory` that belong to the process. Call it before the node starts.
 pub fn apply(config: &NodeConfig) {
-    millrace_raft::store::limit_memory(config.memory.database_bytes());
+    let mut bytes = config.memory.database_bytes();
+    // Large write buffers need the default reserve to be flushed on a nearly full disk.
+    if config.disk_reserve.is_some_and(|reserve| reserve < 1 << 30) {
+        bytes = bytes.min(32 << 20);
+    }
+    millrace_raft::store::limit_memory(bytes);
     if config.memory.limit.is_some_and(|limit| limit.bytes < 1 << 30) {
         disable_huge_pages();
     }

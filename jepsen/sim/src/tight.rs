@@ -72,6 +72,7 @@ impl Tight {
             },
             flush: FlushLimits {
                 portion_bytes_max: self.portion_bytes,
+                producer_bytes: 256,
                 ..config.flush
             },
             ..config

@@ -254,8 +254,15 @@ impl Purger {
     /// files with the state. `false` if that has to wait, because it takes disk space.
     async fn erase(&mut self, purged: u64) -> bool {
         let (log, state, dir) = (self.log.clone(), self.machine.state(), self.dir.clone());
+        let has_large_buffers = self.snapshot_factor > 1;
         let rewritten = self.blocking.run(move || {
-            let free = || rocks::free_bytes(&dir);
+            // Flushing large write buffers takes more than a rewrite leaves free.
+            let buffers = if has_large_buffers {
+                Footprint::of_state(&dir).write_buffer_bytes
+            } else {
+                0
+            };
+            let free = || rocks::free_bytes(&dir).saturating_sub(buffers as u64);
             Ok(log.erase_through(purged, free())? && state.erase_moves(free())?)
         });
         match rewritten.await {

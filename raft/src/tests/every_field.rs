@@ -266,6 +266,7 @@ fn check_tables(codecs: &mut Codecs) {
     table::<ChannelStreamlets>(codecs, "ChannelStreamlet", (channel, stream));
     table::<DeletingStreams>(codecs, "DeletingStream", (number, stream));
     table::<ReplacedStreams>(codecs, "ReplacedStream", (basin, stream));
+    table::<ProducerChanges>(codecs, "Producers", stream);
     table::<StreamProducers>(codecs, "Producers", stream);
     table::<Segments>(codecs, "Segment", (stream, number));
     table::<TrimmedStreams>(codecs, "TrimmedStream", stream);
@@ -308,6 +309,7 @@ fn check_tables(codecs: &mut Codecs) {
             stream,
         },
     );
+    table::<LongStreams>(codecs, "StreamIndexEntry", stream);
     table::<UnnotedStreams>(codecs, "StreamIndexEntry", stream);
     let frames_len = number;
     table::<TrimmedSegments>(codecs, "StreamIndexEntry", TrimmedSegment { frames_len, stream });

@@ -19,13 +19,15 @@ pub(super) struct Deleted {
 }
 
 impl ChannelTask {
-    pub(super) fn close_deleted(&mut self, stream: StreamId, streamlet: StreamletId) {
-        self.waiting.deleted.queue.push_back(CloseStreamlet {
-            stream,
-            streamlet,
-            channel: self.id,
-            epoch: self.epoch,
-        });
+    pub fn close_deleted(&mut self, streams: Vec<(StreamId, StreamletId)>) {
+        for (stream, streamlet) in streams {
+            self.waiting.deleted.queue.push_back(CloseStreamlet {
+                stream,
+                streamlet,
+                channel: self.id,
+                epoch: self.epoch,
+            });
+        }
         if !self.waiting.deleted.is_in_flight {
             self.close_next_group();
         }

@@ -130,6 +130,7 @@ pub struct FlushPlan {
     pub awaits: Option<ChunkSeq>,
     /// Bytes of frames that are read back at a time.
     pub portion_bytes: u64,
+    pub commit_streams: usize,
 }
 
 /// Where flushing stands when a channel is taken over.
@@ -492,6 +493,7 @@ impl Unflushed {
             buffered_from: self.buffered_from,
             frames,
             awaits: None,
+            commit_streams: self.limits.commit_streams,
             portion_bytes: self.limits.bytes.min(self.limits.portion_bytes_max),
         }
     }

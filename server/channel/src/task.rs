@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId};
+use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId};
 use millrace_metadata::command::{ActivateStream, CloseStreamlet, DeactivateStream};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::StreamRecord;
@@ -646,6 +646,7 @@ impl ChannelTask {
 
     pub(super) fn carry_out(&mut self) {
         self.usage.appended(self.state.appended());
+        let mut closed = Vec::new();
         for effect in self.state.take_effects() {
             match effect {
                 // A requester that went away has no use for the answer.
@@ -665,9 +666,10 @@ impl ChannelTask {
                     drop(reply.send(answer));
                 }
                 Effect::Read(reply, answer) => drop(reply.send(answer)),
-                Effect::Closed { stream, streamlet } => self.close_deleted(stream, streamlet),
+                Effect::Closed { stream, streamlet } => closed.push((stream, streamlet)),
             }
         }
+        self.close_deleted(closed);
     }
 
     /// Opens the streams that the metadata have here and that no request has reached, so that they become dormant like
@@ -806,13 +808,6 @@ impl ChannelTask {
 
     pub(super) fn record(&self, stream: StreamId) -> Result<Option<StreamRecord>, StoreError> {
         self.meta.state().stream_by_id(stream)
-    }
-
-    /// Closes streamlets of streams that were already being deleted when the channel was taken over.
-    pub fn close_leftovers(&mut self, leftovers: Vec<(StreamId, StreamletId)>) {
-        for (stream, streamlet) in leftovers {
-            self.close_deleted(stream, streamlet);
-        }
     }
 }
 

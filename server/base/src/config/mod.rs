@@ -57,6 +57,9 @@ pub struct FlushLimits {
     /// Replaces `bytes`, if it is less, for a backlog that is read back from chunks: the size of its portions, and the
     /// size above which a takeover flushes it at once. Only the simulator lowers it.
     pub portion_bytes_max: u64,
+    /// The most streams in one commit. Every other metadata command waits while it is applied, but each commit waits for
+    /// an upload of its own.
+    pub commit_streams: usize,
     /// A channel with more active streams flushes idle ones early and makes them dormant, to free their memory.
     pub active_streams: usize,
     /// The same if their tables of producers take more memory than this.
@@ -64,6 +67,9 @@ pub struct FlushLimits {
 }
 
 impl FlushLimits {
+    /// `commit_streams` where uploads are quick.
+    pub const LOCAL_COMMIT_STREAMS: usize = 1024;
+
     /// Appends are refused when eight flushes' worth of bytes waits.
     pub fn new(bytes: u64, interval: Duration) -> Self {
         const UNFLUSHED_FLUSHES_MAX: u64 = 8;
@@ -72,6 +78,7 @@ impl FlushLimits {
             interval,
             unflushed_bytes_max: UNFLUSHED_FLUSHES_MAX * bytes,
             portion_bytes_max: u64::MAX,
+            commit_streams: 4096,
             active_streams: usize::MAX,
             producer_bytes: 128 << 20,
         }

@@ -6,7 +6,7 @@
 //! | compaction | half of the reserve, and the same room |
 //! | flushes | half of the reserve |
 //! | writes to this node's replica store | three eighths of the reserve |
-//! | whatever makes the metadata grow | an eighth of the reserve |
+//! | whatever makes the metadata grow | an eighth of the reserve, and up to 96 MiB for large write buffers |
 
 use crate::env::Disk;
 
@@ -64,7 +64,9 @@ impl Level {
     }
 
     pub(super) fn has_room_for_metadata(self) -> bool {
-        self.free_bytes >= self.reserve_bytes / 8
+        // The state's write buffers are up to this large, and what they have beyond 32 MiB needs room of its own.
+        let eighth = self.reserve_bytes / 8;
+        self.free_bytes >= eighth + eighth.min(128 << 20).saturating_sub(32 << 20)
     }
 
     /// This node's part of what is free beyond `kept`, less what it has yet to flush.

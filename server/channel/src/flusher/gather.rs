@@ -15,7 +15,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::position::SeqNum;
-use millrace_server_segments::compactor::choose::JOINED_RUNS_MAX;
+use millrace_server_base::config::FlushLimits;
+use millrace_server_segments::compactor::choose::SMALL_RUNS_MAX;
 use millrace_wal::{ChunkId, Frame, FrameKind};
 
 use crate::flush::{FlushPlan, StreamSnapshot};
@@ -27,11 +28,8 @@ const READS: usize = 8;
 const READ_PAUSE: Duration = Duration::from_secs(1);
 /// How often a chunk is read before the flush that needs it lets others go first.
 const READS_IN_TURN: u32 = 3;
-/// Streams that one commit names. More take several commits, each with objects of its own, because every other metadata
-/// command waits while one is applied.
-const SHARE_STREAMS_MAX: usize = 1024;
 // Otherwise the compactor would join the objects of each large flush again.
-const _: () = assert!(SHARE_STREAMS_MAX as u64 > JOINED_RUNS_MAX / 2);
+const _: () = assert!(FlushLimits::LOCAL_COMMIT_STREAMS as u64 > SMALL_RUNS_MAX);
 /// A commit also ends once its tables of producers have this many bytes.
 const SHARE_PRODUCER_BYTES: usize = 1 << 20;
 
@@ -60,13 +58,13 @@ pub struct Records {
 
 impl Records {
     /// The portion in shares that one commit each can name. At least one, because the last commit moves the checkpoint.
-    pub fn shares(self) -> impl Iterator<Item = Vec<StreamRecords>> {
+    pub fn shares(self, streams_max: usize) -> impl Iterator<Item = Vec<StreamRecords>> {
         let mut cuts = self.cuts.into_iter();
         let mut frames = self.frames.into_iter();
         let mut first = true;
         std::iter::from_fn(move || {
             let (mut share, mut producer_bytes) = (Vec::new(), 0);
-            while share.len() < SHARE_STREAMS_MAX
+            while share.len() < streams_max
                 && producer_bytes < SHARE_PRODUCER_BYTES
                 && let Some(cut) = cuts.next()
             {
@@ -271,6 +269,7 @@ mod tests {
     use super::*;
     use crate::fixture::{CHANNEL, STREAM, chunk};
 
+    const SHARE_STREAMS_MAX: usize = FlushLimits::LOCAL_COMMIT_STREAMS;
     const STREAMLET: StreamletId = StreamletId(7);
 
     fn cut(stream: u128, first_seq: SeqNum, tail: SeqNum) -> StreamSnapshot {
@@ -327,7 +326,7 @@ mod tests {
             frame(3, STREAMLET, 2),
             frame(9, STREAMLET, 6),
         ];
-        let shares: Vec<_> = records(cuts, frames).shares().collect();
+        let shares: Vec<_> = records(cuts, frames).shares(SHARE_STREAMS_MAX).collect();
         let taken: Vec<_> = shares
             .iter()
             .flatten()
@@ -349,11 +348,11 @@ mod tests {
     fn a_flush_of_very_many_streams_has_several_shares_and_one_of_nothing_has_one() {
         let streams = 0..2 * SHARE_STREAMS_MAX as u128 + 1;
         let cuts: Vec<_> = streams.clone().map(|stream| cut(stream, 0, 0)).collect();
-        let shares = records(cuts, Vec::new()).shares();
+        let shares = records(cuts, Vec::new()).shares(SHARE_STREAMS_MAX);
         let lens: Vec<_> = shares.map(|share| share.len()).collect();
         assert_eq!(lens, [SHARE_STREAMS_MAX, SHARE_STREAMS_MAX, 1]);
         let nothing: Vec<_> = records(Vec::new(), Vec::new())
-            .shares()
+            .shares(SHARE_STREAMS_MAX)
             .map(|it| it.len())
             .collect();
         assert_eq!(nothing, [0]);
@@ -412,7 +411,7 @@ mod tests {
                 wanted.portion(frames)
             };
             assert_eq!(records.is_last, is_last);
-            let streams = records.shares().flatten();
+            let streams = records.shares(SHARE_STREAMS_MAX).flatten();
             seen.extend(streams.map(|it| (it.cut.stream.0, it.frames.len())));
         }
         assert_eq!(seen, [(3, 1), (9, 1), (3, 1), (5, 0), (9, 1)]);
@@ -462,7 +461,7 @@ mod tests {
             ..cut(stream, 2, 2)
         });
         let sizes: Vec<_> = records(cuts.collect(), Vec::new())
-            .shares()
+            .shares(SHARE_STREAMS_MAX)
             .map(|share| share.len())
             .collect();
         assert_eq!(sizes.iter().sum::<usize>(), 200);

@@ -169,7 +169,7 @@ impl Flusher {
         };
         let first_part = plan.awaits.map_or(0, |_| TENTATIVE_PART);
         let is_last = records.is_last;
-        let mut shares = records.shares().peekable();
+        let mut shares = records.shares(plan.commit_streams).peekable();
         while let Some(mut share) = shares.next() {
             let room = match room::reserve(&self.to.space, &share) {
                 Some(room) => room,

@@ -423,7 +423,7 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         confirmed: None,
     };
     task.flushing.release_before(taken.checkpoint);
-    task.close_leftovers(taken.deleting);
+    task.close_deleted(taken.deleting);
     parts.channels.insert(Owned {
         epoch,
         handle,

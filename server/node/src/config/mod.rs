@@ -1129,6 +1129,9 @@ impl NodeConfig {
         backup::check(&config)?;
         check_strict_linger(&config)?;
         cache::finish(&mut config)?;
+        if has_local_pages {
+            config.flush.commit_streams = FlushLimits::LOCAL_COMMIT_STREAMS;
+        }
         if let Some(limit) = limit {
             memory::divide(&mut config, limit, cgroup, &given, has_local_pages)?;
         }

@@ -23,8 +23,8 @@ use crate::compactor::interleaved::{Span, worth_it};
 
 /// Bytes of a batch, unless an object is closed before.
 const BATCH_BYTES: u64 = 32 << 20;
-/// Runs of a batch. Each stream in it has several.
-const BATCH_RUNS: usize = 4 * JOINED_RUNS_MAX as usize;
+/// Runs of a batch.
+const BATCH_RUNS: usize = JOINED_RUNS_MAX as usize;
 
 /// A walk over some objects, stream by stream.
 pub struct Walk {

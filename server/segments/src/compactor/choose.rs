@@ -23,9 +23,11 @@ pub(super) const MERGED_MAX: usize = 16;
 const MERGED_BYTES_MAX: u64 = 64 << 20;
 /// The most runs of one object. One with more than [`JOINED_RUNS_MAX`] live ones is rewritten in several commits.
 pub(super) const MERGED_RUNS_MAX: u64 = FLUSH_STREAMS_MAX as u64;
-/// Runs in one commit that joins objects. Each may be another stream's, and all other metadata commands wait while they
-/// are applied. Small objects with more than half as many are [interleaved](super::interleaved) instead.
-pub const JOINED_RUNS_MAX: u64 = 1024;
+/// Runs in one commit of any compaction. Each may be another stream's, and all other metadata commands wait while they
+/// are applied.
+pub const JOINED_RUNS_MAX: u64 = 4096;
+/// Objects with more runs are [interleaved](super::interleaved) instead of small.
+pub const SMALL_RUNS_MAX: u64 = JOINED_RUNS_MAX / MERGED_MIN as u64;
 /// An object is mostly dead if less than one part in this many is live.
 const LIVE_PART_MIN: u64 = 4;
 /// One part in this many of a small object's bound: smaller objects are not worth copying, because there is little to
@@ -59,7 +61,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
     let mostly_dead = alive
         .iter()
         .filter(|object| is_mostly_dead(object.len, object.live_bytes, small_bytes));
-    let rewritten = within_bounds(mostly_dead.copied(), small_bytes).objects;
+    let rewritten = within_bounds(mostly_dead.copied(), small_bytes);
     if !rewritten.is_empty() {
         return Some(rewritten);
     }
@@ -75,8 +77,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
         alike.sort_by_key(|object| (object.committed_at_ms, object.object));
         let alike = alike.into_iter().map(|object| **object);
         let chosen = within_bounds(alike, small_bytes);
-        let enough = if chosen.is_all_that_fits { 2 } else { MERGED_MIN };
-        (chosen.objects.len() >= enough).then_some(chosen.objects)
+        (chosen.len() >= MERGED_MIN).then_some(chosen)
     })
 }
 
@@ -91,7 +92,7 @@ pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> 
         left = rest.unwrap_or(left);
         rest.is_some()
     });
-    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes).objects;
+    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes);
     if reclaimed.is_empty() {
         let is_tiny = |object: &&SegmentObjectRecord| object.len < room / (4 * MERGED_MAX as u64);
         let tiny: Vec<_> = all.iter().filter(is_tiny).copied().collect();
@@ -111,7 +112,7 @@ pub fn is_candidate(object: &SegmentObjectRecord, small_bytes: u64, reclaims: bo
 
 /// Whether the object is joined whole with others of its size.
 fn is_small(object: &SegmentObjectRecord, small_bytes: u64) -> bool {
-    object.live_bytes < small_bytes && object.live_runs <= JOINED_RUNS_MAX / 2
+    object.live_bytes < small_bytes && object.live_runs <= SMALL_RUNS_MAX
 }
 
 /// Whether the object is worth rewriting on a nearly full disk.
@@ -130,34 +131,28 @@ pub(super) fn may_be_taken(object: &SegmentObjectRecord) -> bool {
     object.dead_at_ms.is_none() && object.packed_runs == 0 && object.object.origin != SegmentOrigin::Index
 }
 
-/// Objects within the bounds of one compaction.
-struct Chosen {
-    objects: Vec<SegmentObjectId>,
-    /// The next object has too many runs to be joined with these.
-    is_all_that_fits: bool,
-}
-
-fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>, small_bytes: u64) -> Chosen {
+/// The first objects, within the bounds of one compaction.
+fn within_bounds<'a>(
+    objects: impl Iterator<Item = &'a SegmentObjectRecord>,
+    small_bytes: u64,
+) -> Vec<SegmentObjectId> {
     // A node with small flushes has little memory. It still takes one large object at a time.
     let together_max = (small_bytes * MERGED_MAX as u64).clamp(SMALL_BYTES_MAX, MERGED_BYTES_MAX);
     let (mut bytes, mut runs) = (0, 0);
-    let mut chosen = Chosen {
-        objects: Vec::new(),
-        is_all_that_fits: false,
-    };
+    let mut chosen = Vec::new();
     for object in objects.take(MERGED_MAX) {
         bytes += object.live_bytes;
         runs += object.live_runs;
-        chosen.is_all_that_fits = runs > JOINED_RUNS_MAX && !chosen.objects.is_empty();
-        let bytes_max = if chosen.objects.is_empty() {
+        let has_too_many_runs = runs > JOINED_RUNS_MAX && !chosen.is_empty();
+        let bytes_max = if chosen.is_empty() {
             MERGED_BYTES_MAX
         } else {
             together_max
         };
-        if bytes > bytes_max || chosen.is_all_that_fits {
+        if bytes > bytes_max || has_too_many_runs {
             break;
         }
-        chosen.objects.push(object.object);
+        chosen.push(object.object);
     }
     chosen
 }
@@ -226,15 +221,14 @@ mod tests {
             live_runs,
             ..object(seq, 1 << 20, 1 << 20)
         };
-        let all: Vec<_> = (1..6).map(|seq| many(seq, 400)).collect();
-        assert_eq!(chosen(&all), [1, 2]);
-        assert_eq!(chosen(&all[..2]), [] as [u64; 0], "too few, and more would fit");
-        let full = many(0, JOINED_RUNS_MAX / 2 + 1);
+        let all: Vec<_> = (1..12).map(|seq| many(seq, SMALL_RUNS_MAX)).collect();
+        assert_eq!(chosen(&all), Vec::from_iter(1..=8));
+        let full = many(0, SMALL_RUNS_MAX + 1);
         assert!(is_interleaved(&full, SMALL_BYTES_MAX), "it is sorted instead");
         assert_eq!(chosen(&[full; 8]), [] as [u64; 0]);
         assert_eq!(
             chosen(&[vec![full], all].concat()),
-            [1, 2],
+            Vec::from_iter(1..=8),
             "and holds up no others"
         );
         let mostly_dead = SegmentObjectRecord {

@@ -19,7 +19,7 @@ use millrace_api::id::StreamId;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::query::SegmentObjectRecord;
 
-use super::choose::{JOINED_RUNS_MAX, MERGED_MAX, MERGED_MIN, MERGED_RUNS_MAX, may_be_taken};
+use super::choose::{MERGED_MAX, MERGED_MIN, MERGED_RUNS_MAX, SMALL_RUNS_MAX, may_be_taken};
 
 /// Runs of all objects that are sorted at a time. Their places are in memory.
 const SORTED_RUNS_MAX: u64 = 4 * MERGED_RUNS_MAX;
@@ -55,7 +55,7 @@ impl Interleaved {
 /// Whether the object is interleaved: too large to be joined as a whole, with runs that are small on average, and not
 /// sorted yet.
 pub fn is_interleaved(object: &SegmentObjectRecord, small_bytes: u64) -> bool {
-    let many = object.live_runs > JOINED_RUNS_MAX / 2;
+    let many = object.live_runs > SMALL_RUNS_MAX;
     let run_bytes = object.live_bytes / object.live_runs.max(1);
     may_be_taken(object)
         && !object.sorted
