@@ -95,7 +95,7 @@ pub struct MemoryConfig {
 impl MemoryConfig {
     /// The most for the block cache of a metadata database, and for its write buffers.
     pub fn database_bytes(&self) -> usize {
-        let share = |limit: MemoryLimit| limit.share(4) + limit.bytes.saturating_sub(1024 * MIB) / 32;
+        let share = |limit: MemoryLimit| limit.share(4) + limit.bytes.saturating_sub(2048 * MIB) / 32;
         self.limit.map_or(256 * MIB, share).clamp(2 * MIB, 1024 * MIB) as usize
     }
 }
