@@ -12,14 +12,14 @@ from report import Table, progress
 from servers import Instance, running
 
 COUNTERS = {"entries": ENTRIES, "rows read": "raft_rows_read_total", "rows written": "raft_rows_written_total"}
-# Per stream, by its ending.
+# Per stream, by its ending. About a tenth above the measured counts; a fifth for reads, which depend on batching.
 LIFE_LIMITS: dict[str, dict[str, float]] = {
-    "retention": {"entries": 5, "rows read": 1000, "rows written": 1000},
-    "ttl": {"entries": 5, "rows read": 1000, "rows written": 1000},
-    "basin": {"entries": 5, "rows read": 1000, "rows written": 1000},
+    "retention": {"entries": 1.15, "rows read": 90, "rows written": 36},
+    "ttl": {"entries": 1.15, "rows read": 61, "rows written": 27},
+    "basin": {"entries": 1.15, "rows read": 58, "rows written": 27},
 }
 # Per dormant stream. Any scan of the streams or their segments adds at least 1.
-RESTART_LIMITS: dict[str, float] = {"rows read": 0.9}
+RESTART_LIMITS: dict[str, float] = {"rows read": 0.5}
 
 LIVES = 2000
 # Seconds. With the short timers, a stream is flushed, dormant and recorded in usage well before it ends.
