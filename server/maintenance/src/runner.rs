@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// A task counts as failing when consecutive failed rounds span this long, which an election should not cause.
 const FAILING_AFTER: Duration = Duration::from_secs(10);
@@ -92,22 +93,34 @@ impl Status {
 pub struct TaskRunner {
     env: Env,
     stop: CancellationToken,
+    running: TaskTracker,
     statuses: Arc<Mutex<BTreeMap<&'static str, Status>>>,
 }
 
 impl TaskRunner {
     pub fn new(env: Env, stop: CancellationToken) -> Self {
-        let statuses = Arc::default();
-        Self { env, stop, statuses }
+        Self {
+            env,
+            stop,
+            running: TaskTracker::new(),
+            statuses: Arc::default(),
+        }
+    }
+
+    /// Cancels the token, and returns once no spawned task can begin anything more.
+    pub async fn stop(&self) {
+        self.stop.cancel();
+        self.running.close();
+        self.running.wait().await;
     }
 
     /// Runs the task until the node stops. Its metrics exist at once.
     pub fn spawn<T: BackgroundTask>(&self, tasks: &mut JoinSet<()>, task: T) {
         self.statuses.lock().entry(T::NAME).or_default();
         let runner = self.clone();
-        tasks.spawn(async move {
+        tasks.spawn(self.running.track_future(async move {
             runner.stop.run_until_cancelled(runner.run(task)).await;
-        });
+        }));
     }
 
     /// Runs the task until the future is dropped.

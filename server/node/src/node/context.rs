@@ -118,7 +118,7 @@ impl<'a> Components<'a> {
             tracer,
             usage,
             backups,
-            runner: TaskRunner::new(env.clone(), context.stop.tasks.clone()),
+            runner: TaskRunner::new(env.clone(), context.stop.tasks.child_token()),
         })
     }
 }

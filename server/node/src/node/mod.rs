@@ -46,6 +46,7 @@ use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::recovery::RecoveryError;
 use millrace_server_cluster::ClusterError;
 use millrace_server_cluster::ownership::ExitReason;
+use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::audit::AuditError;
 use millrace_server_service::operations::Frontend;
@@ -82,6 +83,8 @@ const LINGER: Duration = Duration::from_millis(500);
 
 /// How long a node that is to stop waits for another to lead.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it waits for its audit events to be written.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
@@ -159,6 +162,7 @@ pub struct Node {
     express: Option<ExpressZones>,
     claims: Claims,
     backups: Backups,
+    runner: TaskRunner,
     lifecycle: Lifecycle,
     http: Server,
     traffic: Traffic,
@@ -372,6 +376,7 @@ impl Node {
             express: node.stores.express,
             claims: node.storage.claims,
             backups: node.backups,
+            runner: node.runner,
             config: context.config,
             meta: context.meta,
             channels: context.channels,
@@ -448,6 +453,12 @@ impl Node {
         };
         match failure {
             None => {
+                // Background deletions cause events by the hundred, and a draining node cannot append them.
+                let (runner, audit) = (&self.runner, self.frontend.audit());
+                let written = tokio::time::timeout(AUDIT_TIMEOUT, audit.written_after(runner.stop()));
+                if written.await.is_err() {
+                    tracing::warn!("timed out writing the audit log; its latest events may be lost");
+                }
                 tracing::info!("stopping: rejecting new requests and finishing accepted ones");
                 let clients_timeout = self.config.stop_timeout;
                 self.end(clients_timeout).await;

@@ -8,7 +8,7 @@
 //! - A change waits for a place in the queue before it is made, so a flood of changes is slowed down and hides none. Only
 //!   while the audit cannot be written are changes left out. No request fails because of it.
 //! - Refusals are samples with places of their own, so that strangers cannot fill the store or hold anybody up.
-//! - What a node has noted and not written yet when it ends is lost.
+//! - What a node has noted and not written yet when it begins to drain is lost.
 
 mod entry;
 mod event;
@@ -19,6 +19,7 @@ mod tests;
 mod writer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use millrace_api::access::Operation;
@@ -89,6 +90,16 @@ impl Audit {
     /// written what it has.
     pub fn switch_to(&self, other: &Self) {
         self.0.store(other.0.load_full());
+    }
+
+    /// Awaits `quiet`, which should end the sources of changes, and then the writing of all changes that are noted or
+    /// under way. Does neither without an audit log.
+    pub async fn written_after(&self, quiet: impl Future<Output = ()>) {
+        let Some(shared) = self.0.load_full() else { return };
+        quiet.await;
+        while shared.changes.free_places() < CHANGES_MAX {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
     }
 
     /// Whether the audit is in this basin.

@@ -119,3 +119,21 @@ async fn a_basin_that_somebody_else_has_made_does_not_become_the_audit() {
         "{refused}"
     );
 }
+
+#[tokio::test]
+async fn a_graceful_stop_writes_the_queued_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = |settings: &mut Settings| {
+        settings.audit = Some("the-audit".parse().unwrap());
+        // Later events queue while the first waits for its chunk.
+        settings.linger = Some(std::time::Duration::from_millis(200));
+        settings.strict_linger = Some(true);
+    };
+    let node = TestNode::start_in(dir.path(), settings);
+    let api = Api::on(&node).await;
+    api.put("/streams/s", json!({})).await.expect(201);
+    api.delete("/streams/s").await.expect(202);
+    node.stop().await;
+    let node = TestNode::start_in(dir.path(), settings);
+    event(&Api::at(node.addr), "delete-stream", "done").await;
+}
