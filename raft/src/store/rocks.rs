@@ -60,11 +60,30 @@ fn family_options(name: &str, cache: &Cache, footprint: Footprint) -> Options {
         options.set_memtable_prefix_bloom_ratio(filter_bytes as f64 / FAMILY_BUFFER_BYTES as f64);
         options.set_memtable_whole_key_filtering(true);
     }
-    // Deleted streams and finished queue entries leave runs of tombstones, which every scan would pass again.
-    options.add_compact_on_deletion_collector_factory(4096, 2048, 0.5);
+    set_compaction(&mut options, name);
     options.set_ttl(0);
     options.set_periodic_compaction_seconds(0);
     options
+}
+
+/// Keeps the bytes that compaction writes for each row about constant, however many streams there are.
+///
+/// Scans step over tombstones, so a file with many in a row is compacted at once, through all levels. But stream IDs
+/// spread every flush over the whole family. In large families, that must therefore be rare and limited to a few files.
+fn set_compaction(options: &mut Options, name: &str) {
+    let window = match Family::ALL.into_iter().find(|family| family.name() == name) {
+        // Every new stream leaves a tombstone in a queue of `system`. Nothing scans `streams` often.
+        Some(Family::System | Family::Streams) => 65_536,
+        Some(Family::StreamNames | Family::Segments) => 4096,
+        _ => return options.add_compact_on_deletion_collector_factory(4096, 2048, 0.5),
+    };
+    // Half of all writes are deletions while streams begin and end at the same rate.
+    options.add_compact_on_deletion_collector_factory(window, window / 8 * 7, 0.0);
+    options.set_target_file_size_base(8 << 20);
+    options.set_max_compaction_bytes(64 << 20);
+    // About the size of the flushes that are merged into this level at a time.
+    options.set_max_bytes_for_level_base(32 << 20);
+    options.set_max_bytes_for_level_multiplier(5.0);
 }
 
 fn families(names: &[&'static str], footprint: Footprint) -> Vec<ColumnFamilyDescriptor> {
@@ -164,4 +183,40 @@ pub fn rewrite(db: &DB, name: &'static str, end: Option<&[u8]>, free_bytes: u64)
     options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     db.compact_range_cf_opt(family, None::<&[u8]>, end, &options);
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::{WaitForCompactOptions, WriteBatch};
+
+    use super::*;
+
+    #[test]
+    fn only_long_runs_of_tombstones_make_a_large_family_rewrite_its_files() {
+        for (kind, tombstones, has_rows_between, is_rewritten) in [
+            (Family::System, 20_000, false, false),
+            (Family::System, 70_000, false, true),
+            (Family::StreamNames, 5000, true, false),
+            (Family::StreamNames, 5000, false, true),
+            (Family::DeletingStreams, 5000, true, true),
+        ] {
+            let db = open_in_memory(&[kind.name()]).unwrap();
+            let family = family(&db, kind.name()).unwrap();
+            db.put_cf(family, 1u32.to_be_bytes(), "old").unwrap();
+            db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+            let old = db.live_files().unwrap().remove(0).name;
+            let mut batch = WriteBatch::default();
+            for key in (0u32..).step_by(2).take(tombstones) {
+                batch.delete_cf(family, key.to_be_bytes());
+                if has_rows_between {
+                    batch.put_cf(family, (key + 1).to_be_bytes(), "new");
+                }
+            }
+            db.write(batch).unwrap();
+            db.flush_cf(family).unwrap();
+            db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            let is_gone = db.live_files().unwrap().iter().all(|file| file.name != old);
+            assert_eq!(is_gone, is_rewritten, "{kind:?}, {tombstones} tombstones");
+        }
+    }
 }
