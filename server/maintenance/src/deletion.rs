@@ -124,7 +124,10 @@ impl Deletion {
             after = Some(*last);
             let mut own = Vec::new();
             for deleting in page.iter().filter(|it| share.has_stream(it.stream)) {
-                own.extend(self.meta.state().stream_by_id(deleting.stream)?);
+                match self.meta.state().at_once(|view| view.queued_stream(*deleting)) {
+                    Ok(stream) => own.extend(stream),
+                    Err(error) => round.fail(1, error),
+                }
             }
             // They are in the order of their marks.
             let is_last = page.len() < PAGE || own.last().is_some_and(|last| !self.is_due(last));

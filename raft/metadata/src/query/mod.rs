@@ -332,6 +332,17 @@ impl<'a> View<'a> {
             .collect())
     }
 
+    /// The stream of an entry in that queue; `None` if it was purged meanwhile.
+    pub fn queued_stream(&self, entry: DeletingStream) -> Result<Option<StreamRecord>, StoreError> {
+        let stream = self.stream_by_id(entry.stream)?;
+        let key = (entry.log_index, entry.stream);
+        if stream.is_none() && self.state.row::<DeletingStreams>(&key)?.is_some() {
+            let why = format!("stream {} does not exist", entry.stream);
+            return Err(StoreError::corrupt("deletion queue", why));
+        }
+        Ok(stream)
+    }
+
     /// A checksum over the whole state. Reads all of it.
     pub fn checksum(&self) -> Result<u32, StoreError> {
         checksum(self.state)

@@ -3,6 +3,8 @@ use millrace_api::id::BasinId;
 use millrace_api::name::BasinName;
 
 use crate::command::*;
+use crate::query::View;
+use crate::state::keys::Family;
 use crate::testing::harness::*;
 use crate::version::Version;
 
@@ -351,7 +353,11 @@ fn a_basin_is_purged_when_its_streams_are_and_then_starts_anew() {
     assert_eq!(rest, queued[2..4]);
     for one in queued {
         model.refused(PurgeBasin { basin: BasinId(1) });
+        let mut damaged = model.state.clone();
+        damaged.commit([((Family::Streams, one.stream.to_bytes().to_vec()), None)].into());
+        assert!(View::new(&damaged).queued_stream(one).is_err());
         model.ok(PurgeStream { stream: one.stream });
+        assert_eq!(model.view().queued_stream(one).unwrap(), None);
     }
     assert_eq!(model.view().deleting_basins().unwrap().len(), 1);
     model.ok(PurgeBasin { basin: BasinId(1) });
