@@ -724,14 +724,21 @@ impl ChannelState {
     pub fn idle_streams(&mut self, now: Instant) -> Vec<StreamId> {
         let grace = self.limits.trims;
         self.producer_bytes = self.streams.values().map(|it| it.producer_bytes()).sum();
-        let is_crowded = self.is_crowded();
-        let streams = self
-            .streams
-            .iter_mut()
-            .filter(|(_, it)| !(is_crowded && it.awaits_producer(now)));
-        let may_deactivate =
-            streams.filter_map(|(stream, it)| it.may_deactivate(now, grace).then_some(*stream));
-        may_deactivate.collect()
+        // An early deactivation restarts the wait of an unknown producer. Such streams may take half of the budget.
+        let mut spared = if self.is_crowded() {
+            self.limits.flush.active_streams / 2
+        } else {
+            0
+        };
+        let mut idle = Vec::new();
+        for (stream, streamlet) in self.streams.iter_mut() {
+            if spared > 0 && streamlet.awaits_producer(now) {
+                spared -= 1;
+            } else if streamlet.may_deactivate(now, grace) {
+                idle.push(*stream);
+            }
+        }
+        idle
     }
 
     /// What streams have written, after another `passed`.

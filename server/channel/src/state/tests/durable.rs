@@ -188,4 +188,6 @@ fn producers_beyond_the_budget_make_a_stream_dormant_unless_one_waits() {
     assert_eq!(channel.state.idle_streams(channel.now).len(), 1);
     assert_eq!(channel.outcome(by(99, 0, 1)), Err(Reason::Gap(0)));
     assert_eq!(channel.state.idle_streams(channel.now), []);
+    channel.state.limits.flush.active_streams = 1;
+    assert_eq!(channel.state.idle_streams(channel.now).len(), 1, "too many wait");
 }
