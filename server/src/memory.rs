@@ -12,7 +12,7 @@ pub fn apply(config: &NodeConfig) {
     let mut bytes = config.memory.database_bytes();
     // Large write buffers need the default reserve to be flushed on a nearly full disk.
     if config.disk_reserve.is_some_and(|reserve| reserve < 1 << 30) {
-        bytes = bytes.min(32 << 20);
+        bytes = bytes.min(millrace_raft::store::USUAL_BUFFER_BYTES);
     }
     millrace_raft::store::limit_memory(bytes);
     if config.memory.limit.is_some_and(|limit| limit.bytes < 1 << 30) {

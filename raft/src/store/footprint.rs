@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const MIB: u64 = 1 << 20;
 
 /// The size of a block cache and of a write buffer, unless the node's memory decides otherwise.
-const USUAL_BYTES: usize = 32 << 20;
+pub const USUAL_BUFFER_BYTES: usize = 32 << 20;
 /// Bounds the replay of the state's write-ahead logs after a crash.
-const STATE_BUFFER_BYTES_MAX: usize = 128 << 20;
+pub const STATE_BUFFER_BYTES_MAX: usize = 128 << 20;
 
-static MEMORY_MAX: AtomicUsize = AtomicUsize::new(USUAL_BYTES);
+static MEMORY_MAX: AtomicUsize = AtomicUsize::new(USUAL_BUFFER_BYTES);
 
 /// Each database that this process opens from now on takes at most `bytes` for its block cache, and as many for its write
 /// buffers and for cached streams. It is for the program to call, once: memory is limited per process.
@@ -26,7 +26,7 @@ pub fn limit_memory(bytes: usize) {
 
 /// The caches and write buffers of the log and the state together, after [`limit_memory`] with `bytes`.
 pub fn total_memory(bytes: usize) -> usize {
-    2 * bytes.min(USUAL_BYTES) + bytes + bytes.min(STATE_BUFFER_BYTES_MAX)
+    2 * bytes.min(USUAL_BUFFER_BYTES) + bytes + bytes.min(STATE_BUFFER_BYTES_MAX)
 }
 
 /// `bytes`, or less if [`limit_memory`] says so.
@@ -49,7 +49,7 @@ impl Footprint {
     /// For a database whose files are in memory, where they take less room than the write buffer's rows.
     pub fn in_memory() -> Self {
         Self {
-            cache_bytes: within_memory(USUAL_BYTES),
+            cache_bytes: within_memory(USUAL_BUFFER_BYTES),
             write_buffer_bytes: within_memory(16 << 20),
             wal_bytes_max: 16 * MIB,
         }
@@ -57,7 +57,7 @@ impl Footprint {
 
     /// For a database in this directory, which need not exist yet.
     pub fn at(database: &Path) -> Self {
-        Self::with_memory(database, within_memory(USUAL_BYTES))
+        Self::with_memory(database, within_memory(USUAL_BUFFER_BYTES))
     }
 
     /// The same for the state, which grows with the streams and so gains from more memory.
@@ -68,7 +68,7 @@ impl Footprint {
     /// How many times as many entries as usual may pass between snapshots. Each snapshot flushes the write buffers, so
     /// large ones would never fill otherwise.
     pub fn snapshot_factor(self) -> u64 {
-        if self.write_buffer_bytes > USUAL_BYTES {
+        if self.write_buffer_bytes > USUAL_BUFFER_BYTES {
             self.write_buffer_bytes as u64 / (8 * MIB)
         } else {
             1

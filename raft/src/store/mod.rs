@@ -37,6 +37,6 @@ pub mod sums;
 mod tail;
 
 pub(crate) use self::footprint::Footprint;
-pub use self::footprint::{limit_memory, total_memory};
+pub use self::footprint::{STATE_BUFFER_BYTES_MAX, USUAL_BUFFER_BYTES, limit_memory, total_memory};
 
 pub use self::dir::write_durably;

@@ -8,6 +8,8 @@
 //! | writes to this node's replica store | three eighths of the reserve |
 //! | whatever makes the metadata grow | an eighth of the reserve, and up to 96 MiB for large write buffers |
 
+use millrace_raft::store::{STATE_BUFFER_BYTES_MAX, USUAL_BUFFER_BYTES};
+
 use crate::env::Disk;
 
 const DEFAULT_RESERVE_MIN: u64 = 32 << 20;
@@ -64,14 +66,35 @@ impl Level {
     }
 
     pub(super) fn has_room_for_metadata(self) -> bool {
-        // The state's write buffers are up to this large, and what they have beyond 32 MiB needs room of its own.
+        // The state's write buffers are up to this large, and what they have beyond the usual size needs room of its own.
         let eighth = self.reserve_bytes / 8;
-        self.free_bytes >= eighth + eighth.min(128 << 20).saturating_sub(32 << 20)
+        let buffers = eighth.min(STATE_BUFFER_BYTES_MAX as u64);
+        self.free_bytes >= eighth + buffers.saturating_sub(USUAL_BUFFER_BYTES as u64)
     }
 
     /// This node's part of what is free beyond `kept`, less what it has yet to flush.
     fn share(self, kept: u64, copies: u64, load: Load) -> u64 {
         let part = self.free_bytes.saturating_sub(kept) / copies / load.writers.max(1);
         part.saturating_sub(load.unflushed_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_stops_growing_while_its_write_buffers_still_fit() {
+        for (reserve_mib, floor_mib) in [(32, 4), (256, 32), (1024, 224), (8192, 1120)] {
+            let has_room = |free_bytes| {
+                Level {
+                    free_bytes,
+                    reserve_bytes: reserve_mib << 20,
+                }
+                .has_room_for_metadata()
+            };
+            assert!(has_room(floor_mib << 20), "{reserve_mib}");
+            assert!(!has_room((floor_mib << 20) - 1), "{reserve_mib}");
+        }
     }
 }

@@ -23,15 +23,23 @@ pub fn of_audit(api: &Api) -> Api {
     }
 }
 
+async fn events(operator: &Api) -> Option<Vec<Value>> {
+    let batch = of_audit(operator)
+        .get(&format!("{EVENTS}?seq_num=0"))
+        .await
+        .json();
+    let records = batch["records"].as_array()?.iter();
+    Some(
+        records
+            .map(|it| it["body"].as_str().unwrap().parse().unwrap())
+            .collect(),
+    )
+}
+
 /// The first event of this operation, as soon as it is written.
 pub async fn event(operator: &Api, operation: &str, outcome: &str) -> Value {
     eventually(&format!("{operation} is audited as {outcome}"), async || {
-        let batch = of_audit(operator)
-            .get(&format!("{EVENTS}?seq_num=0"))
-            .await
-            .json();
-        let records = batch["records"].as_array()?.iter();
-        let mut events = records.map(|it| it["body"].as_str().unwrap().parse::<Value>().unwrap());
+        let mut events = events(operator).await?.into_iter();
         // The nodes write down that they have made the audit itself, too.
         events
             .find(|it| it["operation"] == operation && it["outcome"] == outcome && it["basin"] != "the-audit")
@@ -136,4 +144,29 @@ async fn a_graceful_stop_writes_the_queued_events() {
     node.stop().await;
     let node = TestNode::start_in(dir.path(), settings);
     event(&Api::at(node.addr), "delete-stream", "done").await;
+}
+
+#[tokio::test]
+async fn every_stream_of_a_batched_deletion_has_one_event() {
+    let node = node(|settings| {
+        settings.audit = Some("the-audit".parse().unwrap());
+        settings.housekeeping_interval = Some(std::time::Duration::from_secs(1));
+    });
+    let api = operator_of(&node).await;
+    let names: Vec<_> = (10..30).map(|number| format!("s{number}")).collect();
+    for name in &names {
+        let config = json!({"delete_on_empty": {"min_age_secs": 1}});
+        api.put(&format!("/streams/{name}"), config).await.expect(201);
+    }
+    let mut deleted = eventually("all deletions are audited", async || {
+        let events = events(&api).await?.into_iter();
+        let deleted: Vec<_> = events
+            .filter(|it| it["operation"] == "delete-stream")
+            .map(|it| it["stream"].as_str().unwrap().to_owned())
+            .collect();
+        (deleted.len() >= names.len()).then_some(deleted)
+    })
+    .await;
+    deleted.sort();
+    assert_eq!(deleted, names);
 }
