@@ -104,9 +104,7 @@ class Loaded:
         member = Member("--node-id=2", "--channels=0", release=self.server.release, leader=self.node)
         with unstarted(member, self.options.dir) as new:
             with self.timed("join", new):
-                new.spawn()
-                operate(self.node, "cluster", "add", "2", nodes.raft_address(new.port))
-                new.wait_until_ready()
+                nodes.add_member(self.node, new, 2)
                 member.read_back(new.port, [(0, 1), (self.streams - 1, 1)])
             operate(self.node, "cluster", "remove", "2")
 

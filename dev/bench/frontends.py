@@ -18,7 +18,7 @@ from options import Benchmark, add_number, at_least
 from posts import S2_HEADERS
 from programs import find, output
 from report import Row, Table, in_turns, progress
-from servers import Instance, running
+from servers import Instance, running, unstarted
 
 TRAFFIC_PAUSE = 0.02
 # Every node reports its usage within this time.
@@ -27,11 +27,14 @@ MAX_WAIT = 600
 
 
 class Cluster:
-    """One voter and its frontends."""
+    """Three voters and their frontends. Only the leader has channels."""
 
     def __init__(self, options: Namespace, cleanup: ExitStack) -> None:
         self.options, self.cleanup, self.server = options, cleanup, nodes.Member()
         self.leader = cleanup.enter_context(running(self.server, options.dir))
+        for number in (2, 3):
+            voter = nodes.Member(f"--node-id={number}", "--channels=0", leader=self.leader)
+            nodes.add_member(self.leader, cleanup.enter_context(unstarted(voter, options.dir)), number, "--promote")
         self.frontends: list[Instance] = []
         # The streams of the background traffic are numbered after those of the load.
         self.numbers = itertools.count(options.streams)

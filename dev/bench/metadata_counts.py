@@ -34,7 +34,10 @@ MAX_WAIT = 300
 
 
 def counters(node: Instance) -> dict[str, float]:
-    return {name: metric(node, counter) for name, counter in COUNTERS.items()}
+    counts = {name: metric(node, counter) for name, counter in COUNTERS.items()}
+    if not all(counts.values()):
+        raise RuntimeError(f"a counter is still zero after the node started: {counts}")
+    return counts
 
 
 def settle(node: Instance) -> None:

@@ -61,6 +61,13 @@ def operate(node: Instance, *command: str) -> Any:
     return json.loads(output(node.server.program(), *command, *target, "--timeout=24h", "--json"))
 
 
+def add_member(leader: Instance, new: Instance, number: int, *flags: str) -> None:
+    """Starts `new`, whose node ID is `number`, and returns once it serves."""
+    new.spawn()
+    operate(leader, "cluster", "add", str(number), raft_address(new.port), *flags)
+    new.wait_until_ready()
+
+
 def series(node: Instance, name: str) -> dict[str, float]:
     """The samples of a metric with at most one label, by that label's value."""
     text = Client(node.port).ok("GET", "/metrics").body.decode()
