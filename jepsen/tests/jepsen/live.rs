@@ -95,6 +95,12 @@ async fn alone(dir: &Path, program: PathBuf, clocks: bool) -> Cluster {
     started.expect("a node")
 }
 
+/// One response is not enough: each server thread caches its `Date` header until the clock passes it again.
+async fn wait_for_correct_clock(cluster: &Cluster) {
+    let is_correct = async || cluster.ahead_ms(0).await.is_ok_and(|ahead| ahead.abs() < 2000);
+    eventually("the clock of the node is correct", is_correct).await;
+}
+
 /// Installs the clock fault.
 async fn set_clocks(cluster: &mut Cluster) -> Outcome {
     let mut rng = SmallRng::seed_from_u64(3);
@@ -107,21 +113,14 @@ async fn clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = alone(dir.path(), program(), true).await;
     assert_eq!(cluster.clocks.obstacle(), None);
-    let is_right = async || {
-        cluster
-            .ahead_ms(0)
-            .await
-            .is_ok_and(|ahead| (-2000..2000).contains(&ahead))
-    };
-    eventually("the clock of the node is right", is_right).await;
+    wait_for_correct_clock(&cluster).await;
     let outcome = set_clocks(&mut cluster).await;
     let Outcome::Installed(fault) = outcome else {
         panic!("{outcome:?}");
     };
     assert!(fault.target.contains("node 1 "), "{fault:?}");
     fault.heal(&mut cluster).await.expect("clocks are right again");
-    let told = cluster.ahead_ms(0).await.expect("an answer");
-    assert!((-2000..2000).contains(&told), "{told} ms ahead");
+    wait_for_correct_clock(&cluster).await;
     cluster.kill_all().await;
 }
 
