@@ -407,6 +407,12 @@ bugs! {
     PurgeTakesName => "purge-takes-name",
     /// A fork fails if a trim overtakes its copy.
     ForkSkipsTrimmed => "fork-skips-trimmed",
+    /// A watch's outbox is forgotten only after its events are durable.
+    OutboxForgottenEarly => "outbox-forgotten-early",
+    /// No watch event names a record of a move that is undecided.
+    EventWhileUndecided => "event-while-undecided",
+    /// An outbox that drops a change gives its watch a new epoch.
+    OverflowKeepsEpoch => "overflow-keeps-epoch",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

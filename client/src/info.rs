@@ -53,6 +53,10 @@ pub struct StreamInfo {
     pub expires_at_ms: Option<u64>,
     /// The stream that this one was forked from, if it is within the access token's scope.
     pub forked_from: Option<String>,
+    /// Distinguishes the stream from earlier ones of its name. Older servers do not report it.
+    pub tag: Option<String>,
+    /// The prefix of the streams that it reports, if the stream is a [watch](crate::Stream::create_watch).
+    pub watch_prefix: Option<String>,
 }
 
 impl Named for BasinInfo {
@@ -103,6 +107,8 @@ impl TryFrom<grpc::StreamInfo> for StreamInfo {
             ttl_secs: info.ttl_secs,
             expires_at_ms: info.expires_at_ms,
             forked_from: info.forked_from,
+            tag: info.tag,
+            watch_prefix: info.watch.map(|watch| watch.prefix),
         })
     }
 }

@@ -37,6 +37,7 @@
 //! | Coordinate writers | [`Batch::match_seq_num`], [`Stream::fence`] |
 //! | Read one batch | [`Stream::read`] |
 //! | Read or follow a whole stream | [`ReadSession`] |
+//! | Learn which streams have new records | [`Stream::create_watch`], [`Stream::follow_watch`] |
 //! | Keep records for other than the default seven days | [`StreamConfig::retention`], [`Stream::trim`] |
 //! | Control access | [`tokens`], [`Stream::read_link`], [`Stream::with_encryption_key`] |
 //!
@@ -98,6 +99,7 @@ pub mod tokens;
 mod trace;
 mod transport;
 pub mod usage;
+mod watch;
 
 pub use millrace_api::command::Command;
 pub use millrace_api::config::{
@@ -127,3 +129,4 @@ pub use self::record::{Batch, Record};
 pub use self::retry::{AppendRetry, RetryPolicy};
 pub use self::stream::Stream;
 pub use self::transport::{Io, Windows};
+pub use self::watch::{WatchUpdate, WatchedStream};

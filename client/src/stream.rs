@@ -122,22 +122,28 @@ impl Stream {
     /// `resource_already_exists` if the stream exists, `stream_deletion_pending` while it is being deleted, or
     /// `basin_not_found`.
     pub async fn create(&self, config: StreamConfig) -> Result<StreamInfo, Error> {
-        self.create_as(config, request_token(&self.shared)).await
+        self.create_as(config, request_token(&self.shared), None).await
     }
 
     /// Like [`create`](Self::create), with your own idempotency token of up to 36 bytes. Repeating the call with the
     /// same token and configuration succeeds, even from another client.
     pub async fn create_with_token(&self, config: StreamConfig, token: &str) -> Result<StreamInfo, Error> {
         let token = RequestToken::new(token).map_err(|error| Error::invalid(error.to_string()))?;
-        self.create_as(config, token.to_string()).await
+        self.create_as(config, token.to_string(), None).await
     }
 
-    async fn create_as(&self, config: StreamConfig, token: String) -> Result<StreamInfo, Error> {
+    pub(crate) async fn create_as(
+        &self,
+        config: StreamConfig,
+        token: String,
+        watch: Option<grpc::Watch>,
+    ) -> Result<StreamInfo, Error> {
         let message = CreateStreamRequest {
             basin: self.route.basin.to_string(),
             stream: self.route.stream.to_string(),
             config: Some(config.into()),
             request_token: Some(token),
+            watch,
         };
         let reply = self
             .call(Safety::Idempotent, message, async |channel, request| {
@@ -427,7 +433,7 @@ impl Stream {
         request
     }
 
-    async fn call<M: Clone, T, F>(
+    pub(crate) async fn call<M: Clone, T, F>(
         &self,
         safety: Safety,
         message: M,

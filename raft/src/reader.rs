@@ -12,6 +12,7 @@ use millrace_api::position::{SeqNum, Timestamp};
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::*;
+use millrace_metadata::record::watch::WatchTotals;
 use millrace_metadata::record::{Security, Uptime};
 use millrace_metadata::version::Version;
 
@@ -180,6 +181,10 @@ at_one_moment! {
     index_progress() -> Option<IndexProgress>;
     is_indexed() -> bool;
     indexed_bytes(stream: StreamId) -> Option<u64>;
+    watch_totals() -> WatchTotals;
+    watches_of(basin: BasinId, name: &str) -> Vec<StreamId>;
+    outboxes(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
+    outbox_page(watch: StreamId, limit: usize) -> Option<OutboxPage>;
     check_index() -> IndexVerdict;
 }
 

@@ -67,6 +67,8 @@ pub struct ImportSupport {
     /// Whether the cell has `close`, exports and [`EndImportRequest::durable`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub durable_streams_enabled: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub watches_enabled: bool,
 }
 
 /// The reply to `GET` and `PUT /basins/{basin}/import`, and the body of the `PUT`.

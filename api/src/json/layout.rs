@@ -45,6 +45,7 @@ struct Members {
     retention_policy: Option<IgnoredAny>,
     timestamping: Option<IgnoredAny>,
     delete_on_empty: Option<IgnoredAny>,
+    watch: Option<IgnoredAny>,
 }
 
 impl Members {
@@ -53,6 +54,11 @@ impl Members {
         if self.config.is_some() && !stream.starts_with(&format!("{path}config.")) {
             return Some(format!(
                 "unexpected `{path}config` wrapper: move its members up one level"
+            ));
+        }
+        if self.watch.is_some() && (path, stream) != ("", "config.") {
+            return Some(format!(
+                "`{path}watch` is misplaced: it belongs beside `stream` in POST /v1/streams, and cannot change later"
             ));
         }
         let members = [

@@ -17,6 +17,7 @@ mod read;
 mod resource;
 mod time;
 mod usage;
+mod watch;
 mod write;
 
 use serde::de::{DeserializeOwned, Error};
@@ -47,6 +48,7 @@ pub use resource::{
 };
 pub use time::Rfc3339;
 pub use usage::{Accumulation, Gauge, Interval, Label, Metric, MetricsResponse, Point, Unit};
+pub use watch::{ListWatchedResponse, WatchEvent, WatchSpec, WatchedStream};
 
 use crate::error::ErrorCode;
 

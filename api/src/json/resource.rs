@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BasinConfig, Rfc3339, StreamConfig};
+use super::{BasinConfig, Rfc3339, StreamConfig, WatchSpec};
 use crate::config::Cipher;
 use crate::durable::ContentType;
 use crate::name::{BasinName, ClassName, LocationName, StreamName};
@@ -33,6 +33,9 @@ pub struct CreateStreamRequest {
     pub stream: StreamName,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<StreamConfig>,
+    /// Makes the stream a watch. Not in S2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<WatchSpec>,
 }
 
 /// Follows from `deleted_at`; kept for clients that read it.
@@ -95,6 +98,12 @@ pub struct StreamInfo {
     pub cipher: Option<Cipher>,
     #[serde(flatten)]
     pub durable: DurableInfo,
+    /// As in the events of watches. Only in lists, and not in S2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+    /// Set if the stream is a watch. Not in S2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<WatchSpec>,
     /// Only in a list with `summary=true`. Not in S2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<StreamSummary>,

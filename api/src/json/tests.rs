@@ -317,6 +317,8 @@ fn api_016_infos_have_their_documented_form() {
     assert_eq!(to(&basin)["state"], "deleting");
     assert_eq!(to(&basin)["deleted_at"], "2023-11-14T22:13:20.123Z");
     let stream = StreamInfo {
+        tag: None,
+        watch: None,
         durable: DurableInfo::default(),
         summary: None,
         name: "s".parse().unwrap(),

@@ -118,6 +118,8 @@ features! {
     RecordedUptime since 5,
     /// Any stream can get a new offset tag, also by a repair.
     RenewedTags since 5,
+    /// Streams can be watches.
+    Watches since 5,
 }
 
 impl Version {

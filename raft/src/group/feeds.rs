@@ -3,6 +3,7 @@
 use millrace_api::id::StreamId;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::state::table::{SegmentObjects, Streams, Table};
+use tokio::sync::watch;
 
 use super::Meta;
 use crate::store::changed::ChangeFeed;
@@ -22,5 +23,15 @@ impl Meta {
                 counted.is_none_or(|counted| counted >= segments)
             })
         })
+    }
+
+    /// Signals that watches may have been created or deleted.
+    pub fn watches_changed(&self) -> watch::Receiver<()> {
+        self.shared.machine.watches.subscribe()
+    }
+
+    /// Signals that the outboxes of watches may have changed.
+    pub fn outboxes_changed(&self) -> watch::Receiver<()> {
+        self.shared.machine.outboxes.subscribe()
     }
 }

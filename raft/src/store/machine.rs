@@ -14,7 +14,9 @@ use millrace_api::bug::{Bug, planted};
 use millrace_metadata::apply::{advance, apply};
 use millrace_metadata::command::{Command, Response, StateChecksum};
 use millrace_metadata::error::StoreError;
+use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::memo::Memo;
+use millrace_metadata::state::table::{Outboxes, WatchPrefixes};
 use millrace_metadata::state::txn::{Changes, Txn};
 use millrace_metadata::version::{TooNew, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -60,6 +62,10 @@ pub struct Machine {
     applied: watch::Sender<u64>,
     /// Index of the last entry that may have changed channels or their owners.
     channels: watch::Sender<u64>,
+    /// Signals that watches may have been created or deleted.
+    pub(crate) watches: watch::Sender<()>,
+    /// Signals that their outboxes may have changed.
+    pub(crate) outboxes: watch::Sender<()>,
     /// Number of snapshots begun so far, for the names of their directories.
     begun: AtomicU64,
     /// Newest last.
@@ -113,6 +119,8 @@ impl Machine {
             snapshot: Mutex::new(None),
             applied: watch::Sender::new(applied),
             channels: watch::Sender::new(applied),
+            watches: watch::Sender::new(()),
+            outboxes: watch::Sender::new(()),
             begun: AtomicU64::new(0),
             checksums: Mutex::default(),
             sums: Sums::default(),
@@ -129,6 +137,8 @@ impl Machine {
         let index = self.state().applied()?.last.map_or(0, |last| last.index);
         self.openings.missed();
         self.feeds.reset();
+        self.watches.send_replace(());
+        self.outboxes.send_replace(());
         self.applied.send_replace(index);
         self.channels.send_replace(index);
         Ok(index)
@@ -265,6 +275,8 @@ impl Machine {
         std::mem::replace(&mut *current, state).retire();
         drop(current);
         self.feeds.reset();
+        self.watches.send_replace(());
+        self.outboxes.send_replace(());
         self.openings.missed();
         self.applied.send_replace(snapshot.index());
         self.channels.send_replace(snapshot.index());
@@ -332,7 +344,16 @@ impl Machine {
         }
         let began = Instant::now();
         let changes = self.known(txn.into_changes());
+        let signals = [
+            (WatchPrefixes::PREFIX, &self.watches),
+            (Outboxes::PREFIX, &self.outboxes),
+        ]
+        .map(|(prefix, signal)| has_system_key(&changes, prefix).then_some(signal));
         self.feeds.commit(changes, |changes| state.commit(changes))?;
+        signals
+            .into_iter()
+            .flatten()
+            .for_each(|signal| signal.send_replace(()));
         if is_sum(last) {
             self.sums.begin(last.log_id.index, state.clone(), self.blocking);
         }
@@ -396,6 +417,11 @@ impl Machine {
             )),
         }
     }
+}
+
+fn has_system_key(changes: &Changes, prefix: &[u8]) -> bool {
+    let next = changes.range((Family::System, prefix.to_vec())..).next();
+    next.is_some_and(|((family, key), _)| *family == Family::System && key.starts_with(prefix))
 }
 
 fn reads_all_rows(entry: &Entry) -> bool {

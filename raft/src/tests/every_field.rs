@@ -313,5 +313,10 @@ fn check_tables(codecs: &mut Codecs) {
     table::<UnnotedStreams>(codecs, "StreamIndexEntry", stream);
     let frames_len = number;
     table::<TrimmedSegments>(codecs, "StreamIndexEntry", TrimmedSegment { frames_len, stream });
+    table::<WatchTotalsTable>(codecs, "WatchTotals", ());
+    table::<WatchPrefixLengths>(codecs, "WatchPrefixLengths", basin);
+    table::<WatchPrefixes>(codecs, "WatchPrefix", (basin, true, b"s/".to_vec()));
+    table::<Outboxes>(codecs, "Outbox", stream);
+    table::<OutboxRows>(codecs, "OutboxRow", (stream, Default::default()));
     table::<BasinBytes>(codecs, "BasinBytes", basin);
 }

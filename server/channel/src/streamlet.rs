@@ -37,6 +37,7 @@ use super::producers::ProducerState;
 use super::recent::shrink;
 use super::speculation::cut::Cut;
 use super::trims::{Spare, Trims};
+use super::watching::Watchers;
 use super::writers::{Sequenced, Writers};
 
 /// The open streamlet of a stream.
@@ -82,6 +83,7 @@ pub struct Streamlet {
     /// The last request for the stream.
     pub touched_at: Instant,
     pub load: Load,
+    pub watchers: Watchers,
     /// The stream is being deleted: nothing more is numbered.
     pub closing: bool,
     /// The stream was offered to this channel, and the move is not decided yet.
@@ -207,6 +209,7 @@ impl Streamlet {
             waiting: Vec::new(),
             touched_at: now,
             load: Load::default(),
+            watchers: Watchers::default(),
             closing: false,
             is_undecided: false,
             opened_at: start.id.0,
@@ -246,6 +249,11 @@ impl Streamlet {
                 self.fencing_durable.closed_at
             },
         }
+    }
+
+    /// The `close` command, once it is durable.
+    pub fn closed_at(&self) -> Option<SeqNum> {
+        self.fencing_durable.closed_at
     }
 
     pub fn last_slot(&self) -> Option<ChunkSeq> {

@@ -48,6 +48,7 @@ use super::state::{ChannelState, Effect};
 use super::stats::ChannelStats;
 use super::streamlet::{Streamlet, StreamletStart};
 use crate::lease::Lease;
+use crate::watching::Watching;
 
 /// Requests taken from the queue before chunks are looked at again.
 const REQUESTS_PER_TURN: usize = 256;
@@ -104,6 +105,7 @@ pub struct ChannelTask {
     pub stop: CancellationToken,
     pub stats: Arc<ChannelStats>,
     pub usage: Usage,
+    pub watching: Watching,
     pub waiting: Waiting,
     pub moving: Moving,
     pub departures: Departures,
@@ -221,6 +223,10 @@ impl ChannelTask {
         let mut stopped = rare(Box::pin(self.stop.clone().cancelled_owned()));
         let mut now = Instant::now();
         let mut log_retry_at = now;
+        // The previous owner's last prompt events may be lost.
+        if self.watching.has_watches() {
+            self.state.flush_records_soon();
+        }
         loop {
             let deadline = self.deadline(idle_at, now);
             if deadline != alarm.deadline() {
@@ -669,6 +675,7 @@ impl ChannelTask {
                 Effect::Closed { stream, streamlet } => closed.push((stream, streamlet)),
             }
         }
+        self.watching.report(&mut self.state);
         self.close_deleted(closed);
     }
 

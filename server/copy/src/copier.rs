@@ -20,6 +20,7 @@ use crate::keys::Keys;
 use crate::progress::Progress;
 use crate::select::Selection;
 use crate::sweep::Tally;
+use crate::watches;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -34,6 +35,8 @@ pub struct Copier {
     /// Whether each side has the Durable Streams protocol, and with it `close` and exports.
     pub source_has_durable: bool,
     pub target_has_durable: bool,
+    pub target_has_watches: bool,
+    pub watches: Mutex<Vec<watches::Pending>>,
     pub selection: Selection,
     pub keys: Keys,
     pub console: Console,
@@ -88,6 +91,8 @@ impl Copier {
             imports: false,
             source_has_durable: false,
             target_has_durable: false,
+            target_has_watches: false,
+            watches: Mutex::default(),
             selection: Selection {
                 basins: args.basins.clone(),
                 excluded: args.exclude.clone(),
@@ -103,6 +108,7 @@ impl Copier {
         };
         let support = copier.support(&copier.target).await?;
         copier.imports = !copier.args.renumber && copier.target_imports(support)?;
+        copier.target_has_watches = support.is_some_and(|it| it.watches_enabled);
         copier.target_has_durable = support.is_some_and(|it| it.durable_streams_enabled);
         if mode != Mode::Abandon {
             let support = copier.support(&copier.source).await?;

@@ -27,6 +27,7 @@ mod report;
 mod select;
 mod stream;
 mod sweep;
+mod watches;
 
 use std::sync::Arc;
 

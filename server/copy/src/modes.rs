@@ -17,6 +17,7 @@ use crate::report::{self, Outcome};
 use crate::select::Name;
 use crate::stream::Step;
 use crate::sweep::{self, Tally};
+use crate::watches;
 
 /// Between two visits of busy streams.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
@@ -194,6 +195,7 @@ async fn finish(copier: &Arc<Copier>, basins: &[Arc<Basin>]) -> Result<Outcome> 
     for basin in &current {
         copier.retry(|| basins::release(copier, &basin.name)).await?;
     }
+    watches::create_pending(copier).await?;
 
     let late = "the streams are open, but the source changed during the cut-over";
     let confirmed = pass(copier, &current, Step::Confirm, "comparing tails again", late).await;

@@ -3,7 +3,7 @@
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
     self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamExport,
-    StreamImport, TailResponse,
+    StreamImport, TailResponse, WatchSpec,
 };
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -224,10 +224,11 @@ impl StreamApi {
         }
     }
 
-    pub async fn create(&self, config: StreamConfig) -> Result<()> {
+    pub async fn create(&self, config: StreamConfig, watch: Option<WatchSpec>) -> Result<()> {
         let body = CreateStreamRequest {
             stream: self.name.clone(),
             config: Some(config),
+            watch,
         };
         let request = self.endpoint.in_basin(&self.basin, Method::POST, "streams");
         request.json(&body).fetch().await.map(drop)

@@ -4,7 +4,7 @@ use clap::Args;
 use millrace_api::config::Patch;
 use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{Rfc3339, StreamReconfiguration};
+use millrace_api::json::{Rfc3339, StreamInfo, StreamReconfiguration, WatchSpec, parse};
 use millrace_copy::Name;
 use millrace_http_client::{Error, Refusal};
 use millrace_server::times;
@@ -47,6 +47,12 @@ pub struct CreateArgs {
     #[arg(long, value_name = "TIME", value_parser = |text: &str| times::future(text, Env::system().now_ms()))]
     expires_at: Option<u64>,
 
+    /// For a stream: make it a watch, into which the server writes the state of all streams with this name prefix
+    ///
+    /// The prefix does not include the basin, and '' covers all its streams. Retention defaults to 1 hour.
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["content_type", "ttl", "expires_at"])]
+    watch: Option<String>,
+
     #[command(flatten)]
     config: ConfigArgs,
 
@@ -72,9 +78,15 @@ pub async fn run(args: CreateArgs) -> Result<()> {
                 Exit::Invalid.because("--content-type, --ttl and --expires-at apply only to a stream")
             );
         }
+        (None, _) if args.watch.is_some() => {
+            return Err(Exit::Invalid.because("--watch applies only to a stream"));
+        }
         (Some(path), true) => create_durable(&args, &path).await?,
         (_, false) => create_plain(&args).await?,
     };
+    if let (Some(prefix), Some(path), false) = (&args.watch, StreamPath::of(&args.name), is_new) {
+        require_watch(&args, &path, prefix).await?;
+    }
     let name = described(&args.name);
     let mut text = match (is_new, args.expires_at) {
         (false, _) => format!("{name} already exists"),
@@ -88,6 +100,9 @@ pub async fn run(args: CreateArgs) -> Result<()> {
         }
     };
     if is_new {
+        if let Some(prefix) = &args.watch {
+            text += &format!(", which watches the prefix {prefix:?}");
+        }
         text += &args.config.durations();
     } else if !args.if_not_exists {
         return Err(Exit::Conflict.because(text));
@@ -99,16 +114,25 @@ pub async fn run(args: CreateArgs) -> Result<()> {
 async fn create_plain(args: &CreateArgs) -> Result<bool> {
     let Name { basin, stream } = &args.name;
     // A change has the same JSON form as a configuration, in which null selects the default.
-    let body = match stream {
+    let mut body = match stream {
         Some(stream) => json!({"stream": stream, "config": args.config.for_stream()?}),
         None => json!({"basin": basin, "config": args.config.for_basin()}),
     };
+    if let Some(prefix) = &args.watch {
+        body["watch"] = json!(WatchSpec::new(prefix));
+    }
     let endpoint = args.connection.endpoint().await?;
     let request = || match stream {
         Some(_) => endpoint.in_basin(basin, Method::POST, "streams"),
         None => endpoint.account(Method::POST, "basins"),
     };
     match at_most_once(async || request().json(&body).fetch().await).await {
+        Ok(reply)
+            if args.watch.is_some() && !parse(&reply).is_ok_and(|it: StreamInfo| it.watch.is_some()) =>
+        {
+            Err(Exit::Other
+                .because("the server does not support watches and created a plain stream; delete it"))
+        }
         Ok(_) => Ok(true),
         Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => Ok(false),
         Err(error) if error.is_held_by_forks() => Err(Exit::Conflict.because(Failure::from(error))),
@@ -118,6 +142,22 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
         ))),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Fails unless the existing stream watches this prefix. Its readers would otherwise wait for events that never come.
+async fn require_watch(args: &CreateArgs, path: &StreamPath, prefix: &str) -> Result<()> {
+    let info = args
+        .connection
+        .endpoint()
+        .await?
+        .stream_info(&path.basin, &path.stream)
+        .await?;
+    if info.and_then(|it| it.watch).is_some_and(|it| it.prefix == prefix) {
+        return Ok(());
+    }
+    Err(Exit::Conflict.because(format!(
+        "stream {path} already exists, but does not watch the prefix {prefix:?}"
+    )))
 }
 
 /// Returns whether the stream is new. The protocol's request takes no configuration, so a second one sets that.

@@ -239,11 +239,12 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
             tail => Some(tail?),
         },
     };
+    let watch = info.as_ref().and_then(|it| it.watch.as_ref());
     if json {
         return print_json(&json!({
             "name": name, "created_at": created_at, "cipher": cipher, "config": config, "tail": tail,
             "summary": summary, "content_type": durable.content_type, "ttl_secs": durable.ttl_secs,
-            "expires_at": durable.expires_at, "forked_from": durable.forked_from,
+            "expires_at": durable.expires_at, "forked_from": durable.forked_from, "watch": watch,
         }));
     }
     let expiry = match info {
@@ -266,6 +267,7 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
             "earliest expiry",
             durable.ttl_secs.and(durable.expires_at).map(|it| time(it.0)),
         ),
+        ("watched prefix", watch.map(|it| format!("{:?}", it.prefix))),
         ("content type", durable.content_type.map(|it| it.to_string())),
         (
             "forked from",

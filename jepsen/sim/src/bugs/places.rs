@@ -197,6 +197,9 @@ pub(super) fn place(bug: Bug) -> Setup {
             ("plain", Series("slow-commit"))
         }
         Bug::NameReusedEarly | Bug::ForkSkipsTrimmed => ("durable", Series("behind")),
+        Bug::OutboxForgottenEarly | Bug::EventWhileUndecided | Bug::OverflowKeepsEpoch => {
+            ("plain", Series("speculation"))
+        }
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

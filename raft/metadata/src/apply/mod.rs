@@ -22,6 +22,7 @@
 //! | `quotas` | the counts behind limits on tokens, basins and streams |
 //! | `usage` | what was used, for bills |
 //! | `index` | the stream index, which it also updates after every other command |
+//! | `watch`, `outbox` | watches, and their events, which `outbox` queues after every other command |
 //! | `legacy` | moves and checksums below cluster version 3 |
 //!
 //! [`rewrite`] has no commands: it has the changes that a forced recovery makes outside the log.
@@ -40,6 +41,7 @@ mod marks;
 mod merge;
 mod objects;
 mod offers;
+mod outbox;
 mod placement;
 mod purge;
 mod quotas;
@@ -51,6 +53,7 @@ mod segments;
 mod stream;
 mod tokens;
 mod usage;
+mod watch;
 mod workers;
 
 pub use self::index::follow as update_index;
@@ -93,6 +96,7 @@ pub fn apply(
     let mut nested = Txn::new(&*txn);
     match decide(&mut nested, command, at) {
         Ok(response) => {
+            outbox::follow(&mut nested, at.index)?;
             update_index(&mut nested)?;
             let changes = nested.into_changes();
             txn.merge(changes);
@@ -204,6 +208,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::SetUptime(c) => durable::set_uptime(txn, c),
         Command::ForgetProducers(c) => durable::forget_producers(txn, c, index),
         Command::ExpireStream(c) => durable::expire(txn, c, index),
+        Command::CreateWatch(c) => watch::create(txn, c, index),
+        Command::ForgetEvents(c) => outbox::forget(txn, c),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),
         Command::RecordUsage(c) => usage::record(txn, c),
         Command::FoldUsage(c) => usage::fold(txn, c),

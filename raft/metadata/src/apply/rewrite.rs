@@ -9,7 +9,7 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 
 use super::objects::{At, release};
-use super::segments;
+use super::{outbox, segments, watch};
 use crate::command::FORK_DEPTH_MAX;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
@@ -17,7 +17,7 @@ use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamR
 use crate::state::producers;
 use crate::state::table::{
     AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments,
-    StreamProducers, Streams,
+    StreamProducers, Streams, WatchPrefixes,
 };
 use crate::state::txn::Txn;
 use crate::version::Feature;
@@ -168,6 +168,21 @@ pub fn renew_tags(txn: &mut Txn<'_>, id: StreamId, tail: SeqNum, random: u128) -
     }
     txn.write::<Streams>(&id, &stream);
     Ok(())
+}
+
+/// Registers a watch if necessary, and gives it an epoch that the lost history did not have.
+pub fn restart_watch(txn: &mut Txn<'_>, id: StreamId, random: u128) -> Result<(), StoreError> {
+    let record = stream(txn, id)?;
+    watch::update_registry(txn, &record)?;
+    outbox::advance_epoch(txn, id, random as u64 | 1, 0)
+}
+
+/// [`restart_watch`] for all registered watches.
+pub fn restart_watches(txn: &mut Txn<'_>, random: impl Fn() -> u128) -> Result<(), StoreError> {
+    let rows = txn.rows::<WatchPrefixes>(WatchPrefixes::PREFIX, None, usize::MAX)?;
+    rows.into_iter()
+        .flat_map(|(_, watches)| watches)
+        .try_for_each(|id| restart_watch(txn, id, random()))
 }
 
 /// Gives a stream its whole TTL again, because its latest uses are unknown.

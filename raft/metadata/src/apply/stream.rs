@@ -7,12 +7,13 @@ use millrace_api::name::{ClassName, StreamName};
 
 use super::Outcome;
 use super::basin::name_after;
-use super::{basin, channel, durable, quotas, segments};
+use super::{basin, channel, durable, quotas, segments, watch};
 use crate::command::{
     CreateMode, CreateStream, DeleteEmptyStream, DeleteStream, Outcome as Did, ReconfigureStream, Response,
     StreamProvisioned,
 };
 use crate::error::StoreError;
+use crate::record::watch::Watch;
 use crate::record::{BasinRecord, Deletion, Fencing, StreamEntry, StreamRecord};
 use crate::refused::Refused;
 use crate::state::table::{DeletingStreams, ReadTable, StreamNames, Streams};
@@ -94,6 +95,7 @@ pub fn blank(c: &CreateStream, basin: &BasinRecord) -> StreamRecord {
         forks: 0,
         tags: None,
         counts_while_deleted: false,
+        watch: None,
     }
 }
 
@@ -114,7 +116,12 @@ fn existing(
             }
         }
         CreateMode::Ensure => {
-            let mut wanted = resolve(&c.config, c.class_name.clone(), basin);
+            let config = if stream.watch.is_some() {
+                Watch::config(c.config)
+            } else {
+                c.config
+            };
+            let mut wanted = resolve(&config, c.class_name.clone(), basin);
             if txn.version()?.has(Feature::KeptRetention) {
                 keep_omitted(&stream, &c.config, &mut wanted.config);
             }
@@ -146,7 +153,10 @@ pub fn reconfigure(txn: &mut Txn<'_>, c: &ReconfigureStream) -> Outcome<Response
         return Err(Refused::StreamDeletionPending(c.name.clone()).into());
     }
     let change: StreamReconfiguration = c.change;
-    let wanted = change.apply(&stream.config.into());
+    let mut wanted = change.apply(&stream.config.into());
+    if stream.watch.is_some() {
+        wanted = watch::checked_config(wanted)?;
+    }
     must_be_valid(&wanted)?;
     let class_name = name_after(
         change.storage_class,
@@ -245,6 +255,7 @@ pub fn mark(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64, index: u64
         log_index: index,
         channel_epoch,
     });
+    watch::update_registry(txn, &stream)?;
     durable::release_sources(txn, &mut stream)?;
     stream.counts_while_deleted = stream.forks > 0 && txn.version()?.has(Feature::CountedForkSources);
     write(txn, &stream);

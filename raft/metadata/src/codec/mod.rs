@@ -20,6 +20,7 @@ mod segments;
 mod tokens;
 mod usage;
 mod values;
+mod watch;
 
 use prost::Message;
 

@@ -28,6 +28,7 @@ mod security;
 mod segments;
 mod tokens;
 mod usage;
+mod watch;
 mod workers;
 
 use millrace_api::config::{
@@ -58,6 +59,7 @@ pub use self::security::*;
 pub use self::segments::*;
 pub use self::tokens::*;
 pub use self::usage::*;
+pub use self::watch::*;
 pub use self::workers::*;
 
 /// Most encoded bytes of one command. A larger one is refused before it gets into the log.
@@ -234,6 +236,8 @@ commands! {
     DeleteDueStreams in BatchedEndings => StreamsMarked, Response::StreamsMarked(reply) => reply;
     CloseStreamlets in BatchedEndings => (), Response::Done => ();
     MarkSorted in RecordedSorting => (), Response::Done => ();
+    CreateWatch in Watches => StreamProvisioned, Response::Stream(reply) => *reply;
+    ForgetEvents in Watches => (), Response::Done => ();
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();

@@ -10,6 +10,7 @@ mod segments;
 mod tokens;
 mod uptime;
 mod usage;
+mod watch;
 
 use millrace_api::id::{BasinId, ChannelId, Epoch, NodeId, StreamId, ZoneGen};
 use millrace_api::limits::LIST_PAGE_MAX;
@@ -26,6 +27,7 @@ pub use self::chain::{ChainLink, ManifestNames};
 pub use self::index_check::{IndexCheck, IndexVerdict};
 pub use self::inventory::LiveObjects;
 pub use self::segments::{DeadObjectCursor, DeadObjectRecord};
+pub use self::watch::OutboxPage;
 pub use crate::record::index::{Due, IndexPhase, IndexProgress, TrimmedSegment};
 pub use crate::record::segment::{
     IndexRow, ManifestNamesRow, ManifestRecord, PackedSegment, SegmentObjectRecord, SegmentRecord, SegmentRow,

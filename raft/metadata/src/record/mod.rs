@@ -12,6 +12,7 @@ pub mod segment;
 mod token;
 mod uptime;
 pub mod usage;
+pub mod watch;
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -393,7 +394,7 @@ pub struct StreamRecord {
     pub unpacked_through: SeqNum,
     /// Set if an import created the stream, also after that has ended.
     pub import: Option<Box<Import>>,
-    /// Set if the Durable Streams protocol created the stream.
+    /// Set if the Durable Streams protocol created the stream, and for watches.
     pub durable: Option<Box<DurableSettings>>,
     /// When it expires, by the cell's clock.
     pub deadline_ms: Option<u64>,
@@ -405,6 +406,8 @@ pub struct StreamRecord {
     pub tags: Option<Box<Tags>>,
     /// It is deleted, but counts toward its basin's limit until its forks are deleted too.
     pub counts_while_deleted: bool,
+    /// Set if the stream is a watch.
+    pub watch: Option<Box<watch::Watch>>,
 }
 
 /// An open streamlet of a channel, with all that the owner of the channel must know about it.

@@ -28,6 +28,11 @@
 /// | | `stream_index/t`, inverted length u64, stream id u128 | `StreamIndexEntry`: its first segment is mostly trimmed |
 /// | | `stream_index/l`, stream id u128 | `StreamIndexEntry`: it has many segments |
 /// | | `stream_index/b`, basin id u128 | `BasinBytes` |
+/// | | `watch_totals` | `WatchTotals` |
+/// | | `watch/l`, basin id u128 | `WatchPrefixLengths` |
+/// | | `watch/p`, basin id u128, is scoped u8, prefix | `WatchPrefix`: the watches with this prefix |
+/// | | `watch/o`, stream id u128 | `Outbox` |
+/// | | `watch/r`, stream id u128, log index u64, part u32 | `OutboxRow` |
 /// | `zones` | zone u32 | `Zone` |
 /// | `nodes` | node u64 | `Node` |
 /// | `channels` | channel u32 | `Channel` |

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use crate::error::StoreError;
 use crate::state::keys::Family;
 use crate::state::kv::{Pair, Read};
+use crate::state::table::WatchPrefixLengths;
 use crate::state::txn::Changes;
 
 /// Reads from `base`, which must not change while this exists.
@@ -24,7 +25,7 @@ impl<'a> Memo<'a> {
 fn is_shared(family: Family, key: &[u8]) -> bool {
     match family {
         Family::Basins | Family::BasinIds | Family::Channels | Family::Epochs | Family::Nodes => true,
-        Family::System => !key.contains(&b'/'),
+        Family::System => !key.contains(&b'/') || key.starts_with(WatchPrefixLengths::PREFIX),
         _ => false,
     }
 }

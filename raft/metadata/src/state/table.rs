@@ -12,6 +12,7 @@ use crate::pb;
 use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
 use crate::record::usage::{Holder, Readings, ReportsRow, UsageRow};
+use crate::record::watch::{Event, Outbox, OutboxPosition, PrefixLength, WatchTotals};
 use crate::record::*;
 pub use crate::record::{SecretKey, secret_key};
 use crate::state::keys::{Family, key_after, prefix_end};
@@ -607,4 +608,59 @@ table! {
     key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
         bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
     row pb::BasinBytes;
+}
+
+/// What the keys of all rows about watches begin with.
+pub const WATCH: &[u8] = b"watch";
+
+impl WatchPrefixLengths {
+    pub const PREFIX: &[u8] = b"watch/l";
+}
+impl WatchPrefixes {
+    pub const PREFIX: &[u8] = b"watch/p";
+}
+impl Outboxes {
+    pub const PREFIX: &[u8] = b"watch/o";
+}
+impl OutboxRows {
+    pub const PREFIX: &[u8] = b"watch/r";
+}
+
+table! {
+    /// Has a row in clusters that have had a watch.
+    WatchTotalsTable in System: () => WatchTotals;
+    key () => b"watch_totals".to_vec(), _bytes => Ok(());
+    row pb::WatchTotals;
+}
+table! {
+    WatchPrefixLengths in System: BasinId => Vec<PrefixLength>;
+    key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
+        bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::WatchPrefixLengths;
+}
+table! {
+    /// The watches that are not deleted, by basin, whether they are scoped, and prefix.
+    WatchPrefixes in System: (BasinId, bool, Vec<u8>) => Vec<StreamId>;
+    key (basin, is_scoped, prefix) => [Self::PREFIX, &basin.to_bytes(), &[u8::from(*is_scoped)], prefix].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            Ok((BasinId::from_bytes(number(key, 0)?), number::<1>(key, 16)? != [0], key[17..].to_vec()))
+        };
+    row pb::WatchPrefix;
+}
+table! {
+    Outboxes in System: StreamId => Outbox;
+    key watch => [Self::PREFIX, &watch.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::Outbox;
+}
+table! {
+    OutboxRows in System: (StreamId, OutboxPosition) => Vec<Event>;
+    key (watch, at) => [Self::PREFIX, &watch.to_bytes(), &at.index.to_be_bytes(), &at.part.to_be_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            let (index, part) = (u64::from_be_bytes(number(key, 16)?), u32::from_be_bytes(number(key, 24)?));
+            Ok((StreamId::from_bytes(number(key, 0)?), OutboxPosition { index, part }))
+        };
+    row pb::OutboxRow;
 }

@@ -18,3 +18,4 @@ pub mod random_tokens;
 pub mod random_usage;
 pub mod retire;
 pub mod security;
+pub mod watch;

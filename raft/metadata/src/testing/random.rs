@@ -233,7 +233,7 @@ pub fn command() -> BoxedStrategy<Command> {
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
         5 => random_offers::commands(), 4 => super::churn::commands(), 2 => super::random_index::commands(),
-        4 => random_durable::commands()
+        4 => random_durable::commands(), 2 => super::watch::commands()
     ]
     .boxed()
 }
@@ -346,6 +346,8 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::DeleteDueStreams(_)
         | Command::CloseStreamlets(_)
         | Command::MarkSorted(_)
+        | Command::CreateWatch(_)
+        | Command::ForgetEvents(_)
         | Command::ExpireStream(_) => *command = CompareState {}.into(),
         Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {
             *command = CompareState {}.into();
@@ -580,6 +582,7 @@ pub fn check(model: &Model) -> Seen {
     super::random_quotas::check(state);
     random_usage::check(state, &streams);
     super::random_index::check(state);
+    super::watch::check(state);
     let frames = random_moves::check(state, &streams);
     let stored = random_segments::check(state, &model.written, &streams);
     Seen {

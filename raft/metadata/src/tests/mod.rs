@@ -25,4 +25,5 @@ mod segments;
 mod streams;
 mod tokens;
 mod usage;
+mod watch;
 mod workers;

@@ -44,7 +44,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 78, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 80, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

@@ -119,6 +119,7 @@ pub async fn apply(
                 txn.write::<ZoneRows>(&zone, &row);
             }
         }
+        rewrite::restart_watches(txn, || setup.env.random_u128())?;
         rewrite::fence_nodes(txn, lost, now_ms)
     })?;
     Ok(())

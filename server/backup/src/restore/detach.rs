@@ -8,6 +8,7 @@
 //! | open streams | dormant at their flushed tail, with all writers forgotten |
 //! | dead objects | none: a backup does not have them |
 //! | stream index | none: the new cell builds it again |
+//! | prefixes and outboxes of watches | none: each watch is registered again, with a new epoch |
 //!
 //! Deletions, imports and the log index stay as they are, and the new cell continues them.
 
@@ -55,7 +56,8 @@ const KEPT: [&[u8]; 18] = [
     Usage::PREFIX,
     StoredUsage::PREFIX,
 ];
-const DROPPED: [&[u8]; 4] = [
+const DROPPED: [&[u8]; 5] = [
+    table::WATCH,
     table::UPTIME,
     table::USAGE_REPORTS,
     table::STREAM_INDEX,

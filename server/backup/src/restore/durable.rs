@@ -15,7 +15,7 @@ use millrace_server_base::env::Env;
 /// Streams that are changed at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
-/// Forgets all producers, invalidates offsets past each tail, and restarts TTLs.
+/// Forgets all producers, invalidates offsets past each tail, and restarts TTLs and watches.
 pub async fn restart(rows: &Rows, env: &Env) -> Result<(), StoreError> {
     let mut after = None;
     loop {
@@ -35,6 +35,9 @@ fn restart_page(rows: &Rows, page: &[StreamRecord], env: &Env) -> Result<(), Sto
         }
         if !planted(Bug::RestoreKeepsOffsets) {
             rewrite::renew_tags(&mut txn, stream.id, stream.tail.seq_num, env.random_u128())?;
+        }
+        if stream.watch.is_some() {
+            rewrite::restart_watch(&mut txn, stream.id, env.random_u128())?;
         }
         if stream.deadline_ms.is_some() {
             rewrite::restart_ttl(&mut txn, stream.id, env.now_ms())?;

@@ -154,6 +154,8 @@ pub static TASK_FAILING: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// The outbox of a watch has recently dropped events.
+pub static WATCH_OVERFLOW: Rule = rule("watch_overflow", Level::WARN, 0, Unready::Never, Status::Remark);
 /// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.
 pub static UNFLUSHED: Rule = rule(
     "unflushed",
@@ -221,7 +223,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 33] = [
+pub static RULES: [&Rule; 34] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -242,6 +244,7 @@ pub static RULES: [&Rule; 33] = [
     &CHANNEL_UNSERVED,
     &TASK_UNASSIGNED,
     &TASK_FAILING,
+    &WATCH_OVERFLOW,
     &UNFLUSHED,
     &DISK_LOW,
     &DISK_FULL,

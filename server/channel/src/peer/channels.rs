@@ -21,6 +21,7 @@ use crate::message::Refusal;
 use crate::moving::Moved;
 use crate::peer::directory::Peers;
 use crate::peer::rendezvous;
+use crate::prompt::PromptEvents;
 use crate::speculation::Router;
 use crate::stats::{AllStats, ChannelStats};
 
@@ -48,6 +49,7 @@ struct Shared {
     /// Tells when this node begins to serve a channel.
     changed: watch::Sender<()>,
     stats: AllStats,
+    prompt_events: Arc<PromptEvents>,
     /// See [`Channels::tell`].
     silent_until: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -78,9 +80,15 @@ impl Channels {
                 lease: ArcSwap::from_pointee(Lease::always()),
                 changed: watch::Sender::new(()),
                 stats: AllStats::default(),
+                prompt_events: Arc::default(),
                 silent_until: Mutex::default(),
             }),
         }
+    }
+
+    /// The events of watches that this node's channels have queued.
+    pub fn prompt_events(&self) -> &Arc<PromptEvents> {
+        &self.shared.prompt_events
     }
 
     /// Another registration of this node begins, with a lease of its own.

@@ -42,6 +42,13 @@ impl ChannelState {
         }
     }
 
+    /// Makes a flush due if any stream has records for it.
+    pub fn flush_records_soon(&mut self) {
+        if self.streams.values().any(|it| !it.is_cut()) {
+            self.unflushed.flush_soon();
+        }
+    }
+
     /// Whether the channel has more active streams or producers than the node's memory allows.
     pub fn is_crowded(&self) -> bool {
         self.streams.len() > self.limits.flush.active_streams

@@ -23,6 +23,7 @@ mod speculation;
 
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::Drain;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::ResolvedStreamConfig;
@@ -91,6 +92,8 @@ const EVICTED_AT_ONCE_MAX: usize = 4096;
 /// bytes.
 type ReadKey = (Seek, SeqNum, usize, usize);
 
+type Removed = (StreamId, Box<Streamlet>);
+
 /// Bounds of a channel.
 #[derive(Debug, Clone)]
 pub struct ChannelLimits {
@@ -127,6 +130,9 @@ pub struct ChannelState {
     effects: Vec<Effect>,
     /// Batches that became durable and were not counted yet.
     appended: Appended,
+    /// Changes that watches have yet to learn of.
+    acknowledged: Vec<StreamId>,
+    deleted: Vec<Removed>,
     /// Nobody knows yet whether a stream has left. A flush would name it, though it may be elsewhere.
     is_leaving: bool,
     undecided: FxHashMap<StreamId, Undecided>,
@@ -160,6 +166,8 @@ impl ChannelState {
             buffer: FrameBuffer::new(),
             effects: Vec::new(),
             appended: Appended::default(),
+            acknowledged: Vec::new(),
+            deleted: Vec::new(),
             is_leaving: false,
             undecided: FxHashMap::default(),
         }
@@ -226,8 +234,18 @@ impl ChannelState {
         })
     }
 
-    pub fn take_effects(&mut self) -> std::vec::Drain<'_, Effect> {
+    pub fn take_effects(&mut self) -> Drain<'_, Effect> {
         self.effects.drain(..)
+    }
+
+    /// The streams with a new acknowledgement, those that were deleted, and all that are open.
+    pub(crate) fn take_changed(&mut self) -> (Drain<'_, StreamId>, Drain<'_, Removed>, &mut Streamlets) {
+        self.acknowledged.dedup();
+        (
+            self.acknowledged.drain(..),
+            self.deleted.drain(..),
+            &mut self.streams,
+        )
     }
 
     /// What is to be counted.
@@ -493,6 +511,8 @@ impl ChannelState {
             streamlet.index.note(first, position);
             if let Some(undecided) = self.undecided.get_mut(&stream) {
                 undecided.uncounted.push(frame.header.metered_bytes);
+                self.acknowledged
+                    .extend(planted(Bug::EventWhileUndecided).then_some(stream));
             } else if is_new {
                 let class = streamlet.storage_class();
                 self.appended
@@ -538,6 +558,7 @@ impl ChannelState {
                         streamlet.tail()
                     }
                 });
+                self.acknowledged.push(stream);
                 Ok(AppendAck { start, end, tail })
             }
             HeldAnswer::Refusal(refusal) => Err(refusal),
@@ -652,6 +673,7 @@ impl ChannelState {
                 stream,
                 streamlet: streamlet.id,
             });
+            self.deleted.push((stream, streamlet));
         }
     }
 

@@ -40,6 +40,7 @@ use millrace_server_channel::speculation::departures::Departures;
 use millrace_server_channel::state::ChannelLimits;
 use millrace_server_channel::task::{ChannelTask, Ended, Waiting};
 use millrace_server_channel::wals::{NoWal, Wals};
+use millrace_server_channel::watching::Watching;
 use millrace_server_stores::can_hold_an_epoch;
 use millrace_server_stores::express::ExpressZones;
 use tokio::sync::watch;
@@ -416,6 +417,7 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         stop: stop.clone(),
         stats: stats.clone(),
         usage: parts.usage.clone(),
+        watching: Watching::new(parts.meta.clone(), parts.channels.prompt_events().clone()),
         waiting: Waiting::default(),
         lease: parts.lease.clone(),
         stuck_after: parts.in_cluster.then_some(STUCK_AFTER),

@@ -20,6 +20,7 @@ use crate::basins::Basin;
 use crate::copier::{Copier, Known};
 use crate::decide::{self, Found, Leftover, Origin};
 use crate::sweep::Job;
+use crate::watches;
 
 /// Records that are read to test a key. Commands are not encrypted, so one may not be enough.
 const KEY_TEST_RECORDS: u64 = 16;
@@ -85,6 +86,9 @@ async fn take_step(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
     let Some(info) = &job.pair.source else {
         return only_at_target(copier, job, step).await;
     };
+    if let Some(spec) = &info.watch {
+        return watches::visit(copier, job, spec, step).await;
+    }
     let mut stream = Stream::new(copier, &job.basin, info);
     let listed = job.pair.target.as_ref();
     stream.ensure_created().await?;
@@ -177,7 +181,7 @@ fn other_remedy(copier: &Copier) -> &'static str {
     }
 }
 
-fn foreign(copier: &Copier, why: &str) -> Error {
+pub fn foreign(copier: &Copier, why: &str) -> Error {
     Error::Permanent(format!(
         "the target already has a stream of this name {why}; remove it there, or {}",
         other_remedy(copier)

@@ -45,6 +45,9 @@ impl Components<'_> {
         frontend.limits().register(&mut registry);
         frontend.deletions.register(&mut registry);
         frontend.ttls.register(&mut registry);
+        frontend
+            .watch_stats
+            .register(&context.meta, &context.channels, &mut registry);
         context.traffic.register(&mut registry);
         http.register(&mut registry);
         context.lifecycle.register(&mut registry);
@@ -79,6 +82,7 @@ impl Components<'_> {
             space: context.space.clone(),
             limits: frontend.limits().clone(),
             backups: self.backups.clone(),
+            watches: frontend.watch_stats.clone(),
             tasks: self.runner.clone(),
         };
         Watch::new(watched, context.certificates.clone(), &context.config)

@@ -22,6 +22,7 @@ use millrace_server_maintenance::usage::{StorageUsage, StoredBytes, UsageReports
 use millrace_server_segments::compactor::Compactor;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::Chains;
+use millrace_server_service::operations::watches::Publisher;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -73,6 +74,13 @@ impl Components<'_> {
         self.runner.spawn(tasks, finalizing(self.context));
         self.runner.spawn(tasks, metered.indexing);
         self.back_up(backups, tasks);
+        let (publisher, stop) = (
+            Publisher::new(self.frontend.clone()),
+            self.context.stop.tasks.clone(),
+        );
+        tasks.spawn(async move {
+            stop.run_until_cancelled(publisher.run()).await;
+        });
         self.report_usage(metered.stored, tasks)
     }
 

@@ -114,6 +114,7 @@ fn remedy(name: &str) -> &'static str {
         "task_failing" => {
             "Check the store's permissions, and look for damaged objects with `millrace storage verify`."
         }
+        "watch_overflow" => "Look for a full disk or a slow store, or delete watches that are not needed.",
         "task_unassigned" => "Add the task to the `tasks` setting of a running node.",
         "unflushed" => "Look for a slow store, an unreadable chunk or a missing leader.",
         "disk_low" | "disk_full" | "disk_reserve_reached" => "Free disk space or grow the volume.",

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use millrace_api::grpc::create_read_link_request::Expiry;
 use millrace_api::grpc::{self, *};
+use millrace_api::json::WatchSpec;
 use millrace_server_base::rpc::error::invalid;
 use millrace_server_service::access::LinkExpiry;
 use millrace_server_service::operations::types::{self, CreateStream};
@@ -28,7 +29,10 @@ impl BasinService for Basin {
             config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
             request_token: names::request_token(request.request_token)?,
         };
-        let done = access.create_stream(&basin, name, create).await?;
+        let watch = request
+            .watch
+            .map(|Watch { prefix, strip_prefix }| WatchSpec { prefix, strip_prefix });
+        let done = access.create_stream(&basin, name, create, watch).await?;
         Ok(Response::new(CreateStreamResponse {
             outcome: outcome(done.outcome).into(),
             stream: Some(info(done.item)),
@@ -61,6 +65,29 @@ impl BasinService for Basin {
         Ok(Response::new(ListStreamsResponse {
             streams: page.items.into_iter().map(info).collect(),
             has_more: page.has_more,
+        }))
+    }
+
+    async fn list_watched(
+        &self,
+        request: Request<ListWatchedRequest>,
+    ) -> Result<Response<ListWatchedResponse>, Status> {
+        let (access, request) = unpack(request)?;
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let list = names::list(request.prefix, request.start_after, request.limit);
+        list.check_streams().map_err(names::refused)?;
+        let page = access.list_watched(&basin, &name, list).await?;
+        let streams = page.streams.into_iter().map(|it| WatchedStream {
+            stream: it.stream.to_string(),
+            tag: it.tag,
+            tail: it.tail,
+            closed: it.closed,
+        });
+        Ok(Response::new(ListWatchedResponse {
+            epoch: page.epoch,
+            next_seq_num: page.next_seq_num,
+            streams: streams.collect(),
+            next_start_after: page.next_start_after,
         }))
     }
 
@@ -124,6 +151,10 @@ fn info(stream: types::StreamInfo) -> grpc::StreamInfo {
         created_at_ms: stream.created_at_ms,
         deleted_at_ms: stream.deleted_at_ms,
         cipher: stream.cipher.map(|cipher| Cipher::from(cipher).into()),
+        tag: Some(stream.tag),
+        watch: stream
+            .watch
+            .map(|WatchSpec { prefix, strip_prefix }| Watch { prefix, strip_prefix }),
         content_type: stream.durable.content_type.map(|it| it.to_string()),
         ttl_secs: stream.durable.ttl_secs,
         expires_at_ms: stream.durable.expires_at.map(|it| it.0),

@@ -35,6 +35,7 @@ impl Method {
             "CheckTail" => (Some(CheckTail), Kind::Small),
             "CreateStream" | "EnsureStream" => (Some(CreateStream), Kind::Small),
             "ListStreams" => (Some(ListStreams), Kind::LongReply),
+            "ListWatched" => (Some(Read), Kind::LongReply),
             "GetStreamConfig" => (Some(GetStreamConfig), Kind::Small),
             "ReconfigureStream" => (Some(ReconfigureStream), Kind::Small),
             "DeleteStream" => (Some(DeleteStream), Kind::Small),

@@ -35,6 +35,7 @@ fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
         ("/v1/streams/{stream}/records/tail",   get(read::tail),                 Some(CheckTail)),
         ("/v1/streams/{stream}/read-links",     post(links::create),             Some(Read)),
         ("/v1/streams/{stream}/export",         get(imports::export),            Some(Read)),
+        ("/v1/streams/{stream}/watched",        get(streams::watched),           Some(Read)),
         ("/v1/import",                          get(imports::support),           None),
         ("/v1/imports",                         get(imports::list),              Some(ListStreams)),
         ("/v1/basins/{basin}/import",           get(imports::of_basin),          Some(GetBasinConfig)),

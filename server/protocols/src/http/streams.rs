@@ -40,7 +40,11 @@ pub(super) async fn list(
         request.limit = SUMMARIES_MAX;
     }
     let page = call.access.list_streams(&basin, request).await?;
-    let mut streams: Vec<_> = page.items.into_iter().map(info).collect();
+    let listed = |stream: StreamInfo| json::StreamInfo {
+        tag: Some(stream.tag.clone()),
+        ..info(stream)
+    };
+    let mut streams: Vec<_> = page.items.into_iter().map(listed).collect();
     if summary {
         let _memory = call.access.responses().lease_now(streams.len() * SUMMARY_BYTES)?;
         let summaries = join_all(
@@ -59,6 +63,19 @@ pub(super) async fn list(
     })
 }
 
+pub(super) async fn watched(
+    call: Call,
+    Basin(basin): Basin,
+    StreamPath(watch): StreamPath,
+    Parsed(query): Parsed<ListQuery>,
+) -> Result<Response, Failure> {
+    let page = call
+        .access
+        .list_watched(&basin, &watch, query.of_streams()?)
+        .await?;
+    call.list(&page)
+}
+
 pub(super) async fn create(
     call: Call,
     Basin(basin): Basin,
@@ -73,7 +90,10 @@ pub(super) async fn create(
         config: request.config.map(Into::into).unwrap_or_default(),
         request_token,
     };
-    let done = call.access.create_stream(&basin, request.stream, create).await?;
+    let done = call
+        .access
+        .create_stream(&basin, request.stream, create, request.watch)
+        .await?;
     Ok(provisioned(done.outcome, StatusCode::CREATED, &info(done.item)))
 }
 
@@ -136,6 +156,8 @@ fn info(stream: StreamInfo) -> json::StreamInfo {
         deleted_at: stream.deleted_at_ms.map(Rfc3339),
         cipher: stream.cipher,
         durable: stream.durable,
+        tag: None,
+        watch: stream.watch,
         summary: None,
     }
 }

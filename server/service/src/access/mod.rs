@@ -17,6 +17,7 @@ mod links;
 mod records;
 mod streams;
 mod usage;
+mod watches;
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use millrace_api::access::{Names, Operation};
 use millrace_api::config::{Named, ResolvedStreamConfig, StreamConfig, StreamReconfiguration};
-use millrace_api::json::StreamSummary;
+use millrace_api::json::{StreamSummary, WatchSpec};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
 use tokio::time::timeout;
@@ -85,12 +85,24 @@ impl Access {
         basin: &BasinName,
         name: StreamName,
         request: CreateStream,
+        watch: Option<WatchSpec>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
-        let done = self
-            .frontend
-            .create_stream(&self.ctx, basin, whole, request)
-            .await;
+        let done = match watch
+            .map(|spec| self.authorize_watch(basin, &whole, spec))
+            .transpose()?
+        {
+            Some(watch) => {
+                self.frontend
+                    .create_watch(&self.ctx, basin, whole, request, watch)
+                    .await
+            }
+            None => {
+                self.frontend
+                    .create_stream(&self.ctx, basin, whole, request)
+                    .await
+            }
+        };
         self.shown_as(name, done)
     }
 
@@ -112,6 +124,7 @@ impl Access {
             .durable
             .forked_from
             .and_then(|source| self.ctx.caller.shown(&source));
+        info.watch = info.watch.map(|spec| self.shown_watch(&spec));
         StreamInfo { name, ..info }
     }
 

@@ -40,6 +40,7 @@ use self::event::{Action, Event};
 pub use self::event::{Actor, Detail, Subject};
 use self::room::{Place, Room};
 use self::sampling::Sampling;
+pub(crate) use self::writer::batches;
 pub use self::writer::{AuditError, Writer};
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;

@@ -190,7 +190,7 @@ fn record(event: &Event) -> AppendRecord {
 }
 
 /// Splits no more records than a batch may have, so that each part has no more bytes than it may have.
-fn batches(records: Vec<AppendRecord>) -> Vec<AppendBatch> {
+pub(crate) fn batches(records: Vec<AppendRecord>) -> Vec<AppendBatch> {
     let mut inputs: Vec<AppendInput> = Vec::new();
     let mut room = 0;
     for record in records {

@@ -5,6 +5,7 @@ use millrace_api::json::{DurableInfo, Rfc3339};
 use millrace_api::name::LocationName;
 use millrace_metadata::command::{BasinProvisioned, Outcome, StreamProvisioned};
 use millrace_metadata::query::{BasinRecord, StreamRecord};
+use millrace_metadata::record::watch::tag_text;
 
 use super::types::{BasinInfo, ProvisionOutcome, Provisioned, StreamInfo};
 
@@ -25,6 +26,8 @@ pub fn stream_info(record: &StreamRecord) -> StreamInfo {
         deleted_at_ms: record.deletion.map(|deletion| deletion.at_ms),
         cipher: record.cipher,
         durable: durable_info(record),
+        tag: tag_text(record.identity().tag),
+        watch: record.watch.as_ref().map(|watch| watch.spec.clone()),
     }
 }
 

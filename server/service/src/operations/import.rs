@@ -69,6 +69,7 @@ impl Frontend {
     pub async fn import_support(&self) -> Result<ImportSupport, ServiceError> {
         Ok(ImportSupport {
             imports_enabled: self.imports_enabled().await?,
+            watches_enabled: self.watches_enabled().await?,
             durable_streams_enabled: self.has_feature(Feature::DurableStreams).await?,
         })
     }

@@ -37,6 +37,7 @@ mod summary;
 mod tokens;
 pub mod types;
 pub mod usage;
+pub mod watches;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -118,6 +119,7 @@ pub struct Frontend {
     admission: Admission,
     deadline_locks: Mutex<expiry::DeadlineLocks>,
     pub deletions: Deletions,
+    pub watch_stats: watches::WatchStats,
     idle_writers: durable::IdleWriters,
     early_flushes: Mutex<flushes::EarlyFlushes>,
 }
@@ -134,6 +136,7 @@ impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
         Self {
             deadline_locks: Default::default(),
+            watch_stats: Default::default(),
             deletions: Deletions::default(),
             idle_writers: Default::default(),
             early_flushes: Mutex::default(),

@@ -21,6 +21,7 @@ use millrace_server_channel::message::{ReadReply, ReadView};
 
 use super::import::import_not_found;
 use super::streams::stream_not_found;
+use super::watches::READ_ONLY;
 use super::{Frontend, read_error};
 use crate::context::RequestContext;
 
@@ -90,6 +91,10 @@ impl<'a> Lookup<'a> {
             Intent::Read => basin.create_stream_on_read,
             Intent::Existing => false,
         }
+    }
+
+    fn appends_to_watch(self, stream: &StreamRecord) -> bool {
+        self.intent == Intent::Append && stream.live_watch().is_some()
     }
 
     /// Whether the request may use this stream. An import never begins again, so `true` also holds for newer metadata.
@@ -170,6 +175,7 @@ impl Frontend {
         if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
             && lookup.may_use(&record)
+            && !lookup.appends_to_watch(&record)
         {
             self.hold(lookup, &record, None);
             if self.deadline_step(&record, lookup.into())?.is_none() {
@@ -223,6 +229,9 @@ impl Frontend {
                 Arc::new(created.await.map_err(|error| unsent(error, lookup))?.stream)
             }
         };
+        if lookup.appends_to_watch(&record) {
+            return Err(ServiceError::invalid(READ_ONLY));
+        }
         lookup.check_key(record.cipher)?;
         self.check_deadline(record, lookup.into())
             .await
@@ -251,7 +260,7 @@ impl Frontend {
     }
 
     /// Adds the channel that serves the stream.
-    fn placed(&self, record: Arc<StreamRecord>) -> Result<Resolved, ServiceError> {
+    pub(super) fn placed(&self, record: Arc<StreamRecord>) -> Result<Resolved, ServiceError> {
         let channel = match &record.open {
             Some(open) => self.channels.get(open.channel),
             None => self.channels.pick(record.config.storage_class, record.id),

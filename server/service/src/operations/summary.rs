@@ -1,11 +1,12 @@
 //! What a stream holds, without reading its records.
 
+use millrace_api::id::StreamId;
 use millrace_api::json::StreamSummary;
 use millrace_api::position::SeqNum;
 use millrace_api::read::Seek;
 use millrace_metadata::error::StoreError;
 use millrace_server_base::error::ServiceError;
-use millrace_server_channel::handle::ReadBounds;
+use millrace_server_channel::handle::{ChannelHandle, ReadBounds};
 use millrace_server_channel::message::{ReadView, Refusal};
 
 use super::resolve::Resolved;
@@ -56,26 +57,28 @@ impl Frontend {
         &self,
         lookup: Lookup<'_>,
     ) -> Result<(Resolved, ReadView), ServiceError> {
-        let bounds = ReadBounds {
-            records_max: 1,
-            metered_bytes_max: 1,
-            wait: false,
-            begun: None,
-        };
         let mut asking = self.asking(lookup.without_records());
         loop {
             let resolved = asking.owner().await?;
             if let Some(dormant) = resolved.dormant {
                 return Ok((resolved, dormant.view()));
             }
-            let pending = resolved
-                .channel
-                .read(resolved.stream, Seek::SeqNum(SeqNum::MAX), bounds)
-                .await;
-            match pending.await.unwrap_or(Err(Refusal::Stopped)) {
-                Ok(reply) => return Ok((resolved, reply.view())),
+            match ask_view(&resolved.channel, resolved.stream).await {
+                Ok(view) => return Ok((resolved, view)),
                 Err(refused) => asking.refused(refused).await?,
             }
         }
     }
+}
+
+/// Asks a channel once for the state of one of its active streams.
+pub(super) async fn ask_view(channel: &ChannelHandle, stream: StreamId) -> Result<ReadView, Refusal> {
+    let bounds = ReadBounds {
+        records_max: 1,
+        metered_bytes_max: 1,
+        wait: false,
+        begun: None,
+    };
+    let pending = channel.read(stream, Seek::SeqNum(SeqNum::MAX), bounds).await;
+    Ok(pending.await.unwrap_or(Err(Refusal::Stopped))?.view())
 }

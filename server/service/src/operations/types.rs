@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use millrace_api::config::{BasinConfig, Cipher, Named, StreamConfig};
-use millrace_api::json::DurableInfo;
+use millrace_api::json::{DurableInfo, WatchSpec};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, LocationName, RequestToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 
@@ -24,6 +24,8 @@ pub struct StreamInfo {
     pub deleted_at_ms: Option<u64>,
     pub cipher: Option<Cipher>,
     pub durable: DurableInfo,
+    pub tag: String,
+    pub watch: Option<WatchSpec>,
 }
 
 /// What creating or ensuring something did.

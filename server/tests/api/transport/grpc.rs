@@ -246,6 +246,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         }
         Call::CreateStream(config) => {
             let request = CreateStreamRequest {
+                watch: None,
                 basin,
                 stream,
                 config: Some(stream_config(&config)),

@@ -6,6 +6,7 @@ mod spec;
 use std::path::{Path, PathBuf};
 
 use millrace_api::config::{BasinConfig, Named, StreamConfig};
+use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, InvalidName, StreamName};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::retry;
@@ -28,7 +29,7 @@ struct Basin {
     name: BasinName,
     /// `None` leaves an existing basin unchanged.
     config: Option<Named<BasinConfig>>,
-    streams: Vec<(StreamName, Named<StreamConfig>)>,
+    streams: Vec<(StreamName, Named<StreamConfig>, Option<WatchSpec>)>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +40,8 @@ pub enum InitError {
     Json { path: PathBuf, cause: serde_json::Error },
     #[error("init file: {name:?}: {cause}")]
     Name { name: String, cause: InvalidName },
+    #[error("init file: {name:?}: {cause}")]
+    Watch { name: String, cause: String },
     #[error("init file: missing key `basins` (found {0})")]
     NoBasins(String),
     #[error("init file: invalid retention_policy {0:?}: expected \"infinite\" or a duration such as \"7d\"")]
@@ -97,9 +100,36 @@ impl Declaration {
                 None => retry(|| frontend.ensure_basin_exists(ctx, basin.name.clone(), None)).await,
             };
             converged.count(done.map_err(|cause| refused(&basin.name, cause))?.outcome);
-            for (name, config) in basin.streams {
-                let ensured = || frontend.ensure_stream(ctx, &basin.name, name.clone(), config.clone());
-                let done = retry(ensured).await;
+            for (name, config, watch) in basin.streams {
+                if watch.is_some()
+                    && !retry(|| frontend.watches_enabled())
+                        .await
+                        .map_err(|cause| refused(&name, cause))?
+                {
+                    tracing::warn!(
+                        basin = %basin.name,
+                        stream = %name,
+                        "skipping this watch of the init file; finalize the upgrade, then restart to create it"
+                    );
+                    continue;
+                }
+                let done = match watch {
+                    Some(watch) => {
+                        retry(|| {
+                            frontend.ensure_watch(
+                                ctx,
+                                &basin.name,
+                                name.clone(),
+                                config.clone(),
+                                watch.clone(),
+                            )
+                        })
+                        .await
+                    }
+                    None => {
+                        retry(|| frontend.ensure_stream(ctx, &basin.name, name.clone(), config.clone())).await
+                    }
+                };
                 if done.as_ref().is_err_and(ServiceError::is_importing) {
                     tracing::warn!(
                         basin = %basin.name,
@@ -197,7 +227,7 @@ mod tests {
     #[test]
     fn a_storage_class_has_any_name() {
         let cold = read("init.toml", TOML.replace("standard", "cold")).unwrap();
-        let (_, stream) = &cold.basins[0].streams[0];
+        let (_, stream, _) = &cold.basins[0].streams[0];
         assert_eq!(stream.class_name.as_deref(), Some("cold"));
         assert_eq!(stream.config.storage_class, None);
         assert!(read("init.toml", TOML.replace("standard", "")).is_err());

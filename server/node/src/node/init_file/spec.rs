@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millrace_api::config::{BasinConfig, Cipher, Named, RetentionPolicy, StreamConfig, TimestampingMode};
+use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, ClassName, InvalidName, StreamName};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -33,6 +34,7 @@ struct BasinSpec {
 struct StreamSpec {
     name: String,
     config: Option<StreamSettings>,
+    watch: Option<WatchSpec>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -105,9 +107,16 @@ impl BasinSpec {
         let streams = self.streams.unwrap_or_default().into_iter();
         let streams = streams.map(|stream| {
             let config = stream.config.unwrap_or_default().check()?;
+            if let Some(Err(cause)) = stream.watch.as_ref().map(WatchSpec::validate) {
+                return Err(InitError::Watch {
+                    name: stream.name,
+                    cause,
+                });
+            }
             Ok((
                 StreamName::new(&stream.name).map_err(bad_name(&stream.name))?,
                 config,
+                stream.watch,
             ))
         });
         let default = config.default_stream_config.unwrap_or_default().check()?;

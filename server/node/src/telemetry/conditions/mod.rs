@@ -27,7 +27,7 @@ use millrace_server_backup::Backups;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::lifecycle::condition::{BACKUP_FAILING, TASK_FAILING};
+use millrace_server_base::lifecycle::condition::{BACKUP_FAILING, TASK_FAILING, WATCH_OVERFLOW};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
 use millrace_server_channel::peer::channels::Channels;
@@ -35,6 +35,7 @@ use millrace_server_channel::wals::Wals;
 use millrace_server_cluster::leader::Control;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_segments::cache::PageCache;
+use millrace_server_service::operations::watches::WatchStats;
 use millrace_server_stores::express::ExpressZones;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
@@ -68,6 +69,7 @@ pub struct Sources {
     pub space: Space,
     pub limits: Limits,
     pub backups: Backups,
+    pub watches: WatchStats,
     pub tasks: TaskRunner,
 }
 
@@ -125,6 +127,8 @@ impl Watch {
         seen.extend(self.see_caches());
         let trouble = self.of.backups.trouble();
         seen.extend(trouble.map(|why| Sighting::new(&BACKUP_FAILING, why)));
+        let overflow = self.of.watches.recent_overflow();
+        seen.extend(overflow.map(|why| Sighting::new(&WATCH_OVERFLOW, why)));
         for (number, task, error) in self.of.tasks.failing() {
             let why = format!("the background task {task} keeps failing: {error}");
             seen.push(Sighting::new(&TASK_FAILING, why).of(number));

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::{DurableError, StreamState};
 use crate::operations::owner::Asking;
 use crate::operations::streams::stream_not_found;
+use crate::operations::watches::READ_ONLY;
 use crate::operations::{Frontend, Lookup, refusal_error};
 
 /// How long an append is delayed by rate limits, and how long it is resent. Node's `fetch` gives up after five minutes.
@@ -246,6 +247,14 @@ impl<'a> Delivery<'a> {
         let stream = resolved.stream;
         match self.target {
             Target::Only(meant) if meant != stream => return Err(stream_not_found(lookup.stream).into()),
+            _ if resolved.record.watch.is_some() => {
+                // The name may belong to another stream by now.
+                return if asking.confirm().await? {
+                    Ok(None)
+                } else {
+                    Err(ServiceError::invalid(READ_ONLY).into())
+                };
+            }
             Target::OfType(sent) if !sent.matches(&resolved.record.durable_settings().content_type) => {
                 return frontend.refuse_by_state(lookup, self.target).await;
             }

@@ -22,6 +22,7 @@ use super::append::Target;
 use super::read::{TRIMMED, is_data};
 use super::{Creation, DurableError, Reader, Start, StreamState};
 use crate::context::RequestContext;
+use crate::operations::watches::READ_ONLY;
 use crate::operations::{Frontend, ImportOf, Lookup, Rendering, read_error};
 
 /// Pages are collected up to this size before they are appended.
@@ -86,6 +87,9 @@ impl Creation<'_> {
             DurableError::Gone(_) => source_deleted(),
             error => error,
         })?;
+        if source.state.record.watch.is_some() {
+            return Err(DurableError::BadRequest(READ_ONLY.into()));
+        }
         let (settings, point) = (source.state.settings(), fork.point(&source));
         if self
             .put

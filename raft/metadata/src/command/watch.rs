@@ -1,0 +1,28 @@
+//! Commands of watches.
+
+use millrace_api::id::StreamId;
+
+use super::CreateStream;
+use crate::record::watch::{OutboxPosition, Watch};
+
+/// Most outbox rows that one [`ForgetEvents`] removes.
+pub const FORGOTTEN_ROWS_MAX: usize = 4096;
+
+/// [`CreateStream`] for a watch. Ensuring is refused if the existing stream is not the same watch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateWatch {
+    pub create: CreateStream,
+    pub watch: Watch,
+    /// The basin's limit on streams, as in [`CreateStreamWithin`](super::CreateStreamWithin).
+    pub most: Option<u64>,
+}
+
+/// Removes the start of an outbox, because its events are durable in the watch or the watch is deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForgetEvents {
+    pub watch: StreamId,
+    /// Inclusive.
+    pub through: OutboxPosition,
+    /// The epoch that is announced. A newer one remains to be announced.
+    pub epoch: u64,
+}

@@ -1,0 +1,181 @@
+//! Watches, and the events that wait in their outboxes.
+
+use millrace_api::config::{RetentionPolicy, StreamConfig, TimestampingMode};
+use millrace_api::durable::{Offset, Tags};
+use millrace_api::json::{WatchSpec, WatchedStream};
+use millrace_api::name::StreamName;
+use millrace_api::position::SeqNum;
+
+use super::StreamRecord;
+
+/// Only the epoch ever changes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Watch {
+    /// Includes the automatic prefix of the creator's token.
+    pub spec: WatchSpec,
+    /// Its creator could not see the whole basin. The two kinds are limited separately, so that a tenant cannot keep an
+    /// operator from creating a watch.
+    pub is_scoped: bool,
+    /// Starts at a random value, and changes whenever events may have been lost.
+    pub epoch: u64,
+    /// For tests: a lower limit on the outbox.
+    pub outbox_bytes: Option<u64>,
+    /// For tests: no prompt events, which would hide a mistake in the outbox.
+    pub outbox_only: bool,
+}
+
+impl Watch {
+    /// The requested configuration with a watch's default and fixed values.
+    pub fn config(requested: StreamConfig) -> StreamConfig {
+        StreamConfig {
+            storage_class: requested.storage_class,
+            retention: requested.retention.or(Some(RetentionPolicy::Age(3600))),
+            timestamping_mode: Some(TimestampingMode::Arrival),
+            timestamping_uncapped: Some(false),
+            delete_on_empty_min_age_secs: Some(0),
+        }
+    }
+
+    pub fn epoch_text(&self) -> String {
+        format!("{:x}", self.epoch)
+    }
+
+    /// The event as clients see it. `None` if no valid name remains without the stripped prefix.
+    pub fn show(&self, event: &Event) -> Option<WatchedStream> {
+        let offset = Offset {
+            seq_num: event.closed_at.unwrap_or(event.tail),
+            tag: event.offset_tag,
+        };
+        Some(WatchedStream {
+            stream: StreamName::new(event.name.strip_prefix(&self.spec.strip_prefix)?).ok()?,
+            tag: tag_text(event.tag),
+            tail: event.tail,
+            offset: offset.to_string(),
+            closed: event.closed_at.is_some(),
+            deleted: event.deleted,
+        })
+    }
+}
+
+pub fn tag_text(tag: u64) -> String {
+    format!("{tag:x}")
+}
+
+/// The state of a watched stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    pub name: StreamName,
+    pub tag: u64,
+    pub tail: SeqNum,
+    pub closed_at: Option<SeqNum>,
+    pub offset_tag: u64,
+    pub deleted: bool,
+}
+
+impl Event {
+    /// Its size for the limits on outboxes.
+    pub fn bytes(&self) -> u64 {
+        32 + self.name.len() as u64
+    }
+}
+
+/// The part of a stream's events that appends do not change.
+#[derive(Debug)]
+pub struct Identity {
+    name: StreamName,
+    pub tag: u64,
+    offset_tags: Tags,
+}
+
+impl Identity {
+    pub fn event(&self, tail: SeqNum, closed_at: Option<SeqNum>, deleted: bool) -> Event {
+        Event {
+            name: self.name.clone(),
+            tag: self.tag,
+            tail,
+            closed_at,
+            offset_tag: self.offset_tags.offset(closed_at.unwrap_or(tail)).tag,
+            deleted,
+        }
+    }
+}
+
+impl StreamRecord {
+    /// Consumers keep checkpoints by tag, so it is the stream's first offset tag, which restores and copies preserve.
+    /// A fork shares that with its source, and uses its ID instead.
+    pub fn identity(&self) -> Identity {
+        let settings = self.durable_settings();
+        let tag = match settings.fork {
+            None => settings
+                .tags
+                .inherited
+                .first()
+                .map_or(settings.tags.own, |it| it.tag),
+            Some(_) => Tags::of(self.id).own,
+        };
+        Identity {
+            name: self.name.clone(),
+            tag,
+            offset_tags: settings.tags.clone(),
+        }
+    }
+
+    /// `None` for a deleted watch, and for any other stream.
+    pub fn live_watch(&self) -> Option<&Watch> {
+        self.watch.as_deref().filter(|_| self.deletion.is_none())
+    }
+
+    pub fn is_watchable(&self) -> bool {
+        self.watch.is_none() && !self.is_importing()
+    }
+
+    /// The event for this tail. `None` if the stream has never been readable.
+    pub fn event_at(&self, tail: SeqNum, closed_at: Option<SeqNum>) -> Option<Event> {
+        let deleted = self.deletion.is_some();
+        // An active stream may be deleted with a first append that was reported but never flushed.
+        let is_hidden = if deleted {
+            self.is_unfinished()
+        } else {
+            self.has_first_append() && tail == 0
+        };
+        (self.is_watchable() && !is_hidden).then(|| self.identity().event(tail, closed_at, deleted))
+    }
+
+    pub fn flushed_event(&self) -> Option<Event> {
+        self.event_at(self.tail.seq_num, self.fencing.closed_at)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct WatchTotals {
+    pub watches: u64,
+    pub outbox_bytes: u64,
+    pub overflows: u64,
+}
+
+/// Counts the watches of a basin whose prefixes have this length. A name is looked up once for each length in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PrefixLength {
+    pub is_scoped: bool,
+    pub len: u32,
+    pub watches: u64,
+}
+
+/// The place of a row in an outbox: the log index that wrote it, and a count from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct OutboxPosition {
+    pub index: u64,
+    pub part: u32,
+}
+
+/// Exists only while there is something to append to the watch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Outbox {
+    /// All its rows follow this position, so that a scan passes no deleted ones.
+    pub after: OutboxPosition,
+    pub bytes: u64,
+    /// The watch's epoch has yet to be announced.
+    pub has_new_epoch: bool,
+    /// An overflow is the reason for that.
+    pub has_overflowed: bool,
+}

@@ -1,0 +1,211 @@
+//! Watches and their outboxes.
+
+use millrace_api::config::{Patch, RetentionPolicy, TimestampingMode};
+use millrace_api::id::StreamId;
+
+use crate::apply::rewrite::restart_watches;
+use crate::command::*;
+use crate::query::OutboxPage;
+use crate::record::watch::WatchTotals;
+use crate::state::table::WatchTotalsTable;
+use crate::state::txn::Txn;
+use crate::testing::durable;
+use crate::testing::harness::*;
+use crate::testing::watch::{check, create};
+use crate::version::VERSION_MAX;
+
+/// Streams `s1` and `s2` are active, and watch 100 of the prefix `s` has an empty outbox.
+fn watched(outbox_bytes: Option<u64>) -> Model {
+    let mut model = Model::with_active(&[1, 2]);
+    model.ok(SetVersion { version: VERSION_MAX });
+    let mut command = create(100, "s");
+    command.watch.outbox_bytes = outbox_bytes;
+    model.ok(command);
+    assert_eq!(drain(&mut model), ["epoch 0"]);
+    model
+}
+
+fn page(model: &Model, limit: usize) -> Option<OutboxPage> {
+    model.view().outbox_page(StreamId(100), limit).unwrap()
+}
+
+fn drain(model: &mut Model) -> Vec<String> {
+    let mut lines = Vec::new();
+    while let Some(page) = page(model, 1) {
+        lines.extend(
+            page.outbox
+                .has_new_epoch
+                .then(|| format!("epoch {}", page.forget.epoch)),
+        );
+        for it in page.events {
+            let closed = if it.closed_at.is_some() { " closed" } else { "" };
+            let deleted = if it.deleted { " deleted" } else { "" };
+            lines.push(format!("{} {}{closed}{deleted}", it.name, it.tail));
+        }
+        model.ok(page.forget);
+        check(&model.state);
+    }
+    lines
+}
+
+fn edit(model: &mut Model, edit: impl FnOnce(&mut Txn<'_>)) {
+    let mut txn = Txn::new(&model.state);
+    edit(&mut txn);
+    let changes = txn.into_changes();
+    model.state.commit(changes);
+}
+
+#[test]
+fn each_change_under_the_prefix_is_queued_once() {
+    let mut model = watched(None);
+    model.ok(create_stream("s3", 3));
+    model.ok(create_stream("other", 4));
+    model.ok(CreateWatch {
+        create: create_stream("s-watch", 101),
+        ..create(101, "x")
+    });
+    let mut flush = model.flush_of(&[(1, 5), (2, 2)]);
+    flush.streams[1].fencing.closed_at = Some(1);
+    model.ok(flush);
+    model.deactivate(1, 0, 0);
+    model.ok(delete_stream("s3"));
+    model.ok(PurgeStream { stream: StreamId(3) });
+    assert_eq!(drain(&mut model), ["s3 0", "s1 5", "s2 2 closed", "s3 0 deleted"]);
+}
+
+#[test]
+fn an_unfinished_creation_is_reported_only_if_it_may_have_been_readable() {
+    let mut model = watched(None);
+    for (id, channel) in [(3, None), (4, Some(CHANNEL)), (5, Some(CHANNEL))] {
+        let mut command = durable::create(&format!("s{id}"), id);
+        (command.settings.has_first_append, command.channel) = (true, channel);
+        model.ok(command);
+    }
+    model.ok(delete_stream("s3"));
+    model.ok(delete_stream("s4"));
+    model.ok(model.flush_of(&[(5, 1)]));
+    assert_eq!(drain(&mut model), ["s4 0 deleted", "s5 1"]);
+}
+
+#[test]
+fn an_overflow_survives_a_proposal_to_forget_that_is_in_flight() {
+    let mut model = watched(Some(40));
+    model.ok(create_stream("s3", 3));
+    model.ok(create_stream("s4", 4));
+    let in_flight = page(&model, 10).unwrap();
+    assert!(in_flight.outbox.has_overflowed);
+    model.ok(create_stream("s5", 5));
+    model.ok(in_flight.forget.clone());
+    assert_eq!(drain(&mut model), ["epoch 2"]);
+    model.ok(create_stream("s6", 6));
+    model.ok(in_flight.forget);
+    assert_eq!(drain(&mut model), ["s6 0"]);
+}
+
+#[test]
+fn half_of_the_cluster_limit_is_kept_for_small_outboxes() {
+    for (used, queued) in [(0, 200), (128 << 20, 128), ((256 << 20) - 1024, 2)] {
+        let mut model = watched(None);
+        let totals = WatchTotals {
+            watches: 1,
+            outbox_bytes: used,
+            overflows: 0,
+        };
+        edit(&mut model, |txn| txn.write::<WatchTotalsTable>(&(), &totals));
+        for id in 200..400 {
+            model.ok(create_stream(&format!("s{id:0479}"), id));
+        }
+        let page = page(&model, 1000).unwrap();
+        assert_eq!(
+            (page.events.len(), page.outbox.has_overflowed),
+            (queued, queued < 200)
+        );
+    }
+}
+
+#[test]
+fn a_loss_of_records_changes_the_epoch_but_no_tag() {
+    let mut model = watched(None);
+    let tag = model.by_id(1).identity().tag;
+    for (stream, expected) in [(1, "epoch 1"), (100, "epoch 2")] {
+        model.ok(ForgetProducers {
+            stream: StreamId(stream),
+            through: 0,
+        });
+        assert_eq!(drain(&mut model), [expected]);
+    }
+    edit(&mut model, |txn| restart_watches(txn, || 7).unwrap());
+    assert_eq!(drain(&mut model), ["epoch 9"]);
+    assert_eq!(model.by_id(1).identity().tag, tag);
+}
+
+#[test]
+fn a_deleted_watch_queues_nothing_and_its_outbox_can_be_dropped() {
+    let mut model = watched(Some(40));
+    model.ok(create_stream("s3", 3));
+    model.ok(create_stream("s4", 4));
+    model.ok(delete_stream("w100"));
+    model.ok(PurgeStream {
+        stream: StreamId(100),
+    });
+    drain(&mut model);
+    model.ok(create_stream("s5", 5));
+    assert!(page(&model, 1).is_none());
+}
+
+#[test]
+fn eight_watches_of_each_kind_cover_a_name_in_any_order_of_creation() {
+    let mut model = Model::with_channel();
+    for (id, prefix) in (1..).zip([
+        "abcd", "abc", "abc", "abd", "abe", "b", "ab", "a", "a", "", "abcde",
+    ]) {
+        model.ok(create(id, prefix));
+    }
+    for prefix in ["", "ab", "abcde", "abcdef"] {
+        assert_eq!(model.code(create(20, prefix)), "quota_exhausted", "{prefix}");
+    }
+    model.ok(create(20, "abcx"));
+    let mut scoped = create(21, "abcde");
+    scoped.watch.is_scoped = true;
+    model.ok(scoped);
+    model.ok(delete_stream("w2"));
+    model.ok(create(22, ""));
+    check(&model.state);
+}
+
+#[test]
+fn the_fixed_configuration_and_the_prefix_never_change() {
+    let mut model = watched(None);
+    let before = model.by_id(100);
+    assert_eq!(before.config.retention, RetentionPolicy::Age(3600));
+    let mut ensure = CreateStream {
+        mode: CreateMode::Ensure,
+        ..create_stream("w100", 101)
+    };
+    model.ok(CreateWatch {
+        create: ensure.clone(),
+        ..create(101, "s")
+    });
+    assert_eq!(
+        model.code(CreateWatch {
+            create: ensure.clone(),
+            ..create(101, "t")
+        }),
+        "invalid"
+    );
+    ensure.config.delete_on_empty_min_age_secs = Some(1);
+    ensure.config.timestamping_mode = Some(TimestampingMode::ClientRequire);
+    model.ok(ensure);
+    let mut patch = ReconfigureStream {
+        basin: basin_name(),
+        name: before.name.clone(),
+        change: Default::default(),
+        class_name: None,
+        now_ms: None,
+    };
+    (patch.change.retention, patch.change.timestamping_mode) = (Patch::Clear, Patch::Clear);
+    model.ok(patch.clone());
+    patch.change.delete_on_empty_min_age_secs = Patch::Set(1);
+    assert_eq!(model.code(patch), "invalid");
+    assert_eq!(model.by_id(100), before);
+}

@@ -1,0 +1,208 @@
+//! Watches: their creation, and the list with which a consumer starts. [`Publisher`] writes their events.
+
+mod append;
+mod publisher;
+mod stats;
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use millrace_api::config::{Named, StreamConfig};
+use millrace_api::id::StreamId;
+use millrace_api::json::{self, ListWatchedResponse, WatchSpec};
+use millrace_api::name::{BasinName, StreamName};
+use millrace_metadata::command::{self, CreateMode, CreateWatch};
+use millrace_metadata::query::StreamRecord;
+use millrace_metadata::record::watch::{Event, Watch};
+use millrace_metadata::version::Feature;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::usage::counter::Counter;
+use tokio::time::{Instant, timeout_at};
+
+pub use self::publisher::Publisher;
+pub use self::stats::WatchStats;
+use super::basins::{page_limit, request_key};
+use super::convert::provisioned_stream;
+use super::quotas::needs_feature;
+use super::streams::stream_not_found;
+use super::summary::ask_view;
+use super::types::{CreateStream, ListRequest, Provisioned, StreamInfo};
+use super::{Frontend, Lookup, read_error};
+use crate::audit::Subject;
+use crate::context::RequestContext;
+
+/// How long a page waits for the owners of its streams, and how many requests to them it has in flight.
+const OWNERS_TIMEOUT: Duration = Duration::from_secs(2);
+const OWNER_REQUESTS_MAX: usize = 64;
+
+impl Frontend {
+    pub async fn watches_enabled(&self) -> Result<bool, ServiceError> {
+        self.has_feature(Feature::Watches).await
+    }
+
+    /// Like [`Self::create_stream`]. The watch gets a random epoch.
+    pub async fn create_watch(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        name: StreamName,
+        request: CreateStream,
+        watch: Watch,
+    ) -> Result<Provisioned<StreamInfo>, ServiceError> {
+        let requested = (json::StreamConfig::from(request.config.clone()), &watch.spec);
+        let request_key = request.request_token.map(|token| request_key(&token, &requested));
+        self.provision_watch(
+            ctx,
+            basin,
+            name,
+            request.config,
+            CreateMode::CreateOnly { request_key },
+            watch,
+        )
+        .await
+    }
+
+    /// Like [`Self::ensure_stream`], but fails if an existing stream is not this watch.
+    pub async fn ensure_watch(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        name: StreamName,
+        config: Named<StreamConfig>,
+        spec: WatchSpec,
+    ) -> Result<Provisioned<StreamInfo>, ServiceError> {
+        let watch = Watch {
+            spec,
+            ..Watch::default()
+        };
+        self.provision_watch(ctx, basin, name, config, CreateMode::Ensure, watch)
+            .await
+    }
+
+    async fn provision_watch(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        name: StreamName,
+        Named { config, class_name }: Named<StreamConfig>,
+        mode: CreateMode,
+        watch: Watch,
+    ) -> Result<Provisioned<StreamInfo>, ServiceError> {
+        self.admit()?;
+        watch.spec.validate().map_err(ServiceError::invalid)?;
+        config
+            .validate()
+            .map_err(|error| ServiceError::invalid(error.to_string()))?;
+        if !self.watches_enabled().await? {
+            return Err(ServiceError::invalid(needs_feature("a watch", Feature::Watches)));
+        }
+        self.require_room_for(basin, &name)?;
+        let most = match self.limits.streams_max(basin) {
+            Some(most) => self.stream_limit(basin, &name, most).await?.for_group(),
+            None => None,
+        };
+        let now_ms = self.clock.later_ms();
+        let command = CreateWatch {
+            create: command::CreateStream {
+                basin: basin.clone(),
+                name: name.clone(),
+                id: StreamId::new(now_ms, self.env.random_u128()),
+                config,
+                class_name,
+                mode,
+                now_ms,
+            },
+            watch: Watch {
+                epoch: self.env.random_u128() as u64,
+                ..watch
+            },
+            most,
+        };
+        let subject = Subject::stream(basin, &name);
+        let reply = self
+            .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
+            .await;
+        let reply = self.created(basin, &name, reply).await?;
+        self.refresh(&reply.stream).await?;
+        Ok(provisioned_stream(&reply))
+    }
+
+    /// A page of the streams that a watch reports, under the names in its events. Renews no TTL.
+    pub async fn list_watched(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        name: &StreamName,
+        request: ListRequest,
+    ) -> Result<ListWatchedResponse, ServiceError> {
+        // The tail comes first, so that the page includes every change that is reported only before it.
+        let (resolved, view) = self.owner_and_view(Lookup::existing(ctx, basin, name)).await?;
+        self.linearize().await?;
+        let record = self
+            .stream_record(resolved.stream)?
+            .ok_or_else(|| stream_not_found(name))?;
+        let not_a_watch = || ServiceError::invalid(format!("stream {name:?} is not a watch"));
+        let watch = record.watch.as_deref().ok_or_else(not_a_watch)?;
+        let mut response = ListWatchedResponse {
+            epoch: watch.epoch_text(),
+            next_seq_num: view.tail.seq_num,
+            next_offset: record
+                .durable_settings()
+                .tags
+                .offset(view.tail.seq_num)
+                .to_string(),
+            streams: Vec::new(),
+            next_start_after: None,
+        };
+        self.usage.basin_did(basin, Counter::ListStreams);
+        let WatchSpec { prefix, strip_prefix } = &watch.spec;
+        let [asked, after] =
+            [request.prefix, request.start_after].map(|text| format!("{strip_prefix}{text}"));
+        if !asked.starts_with(prefix) && !prefix.starts_with(&asked) {
+            return Ok(response);
+        }
+        let page = self.meta.state().list_stream_records(
+            record.basin,
+            prefix.max(&asked),
+            &after,
+            page_limit(request.limit),
+        );
+        let page = page.map_err(|error| read_error(&error.into()))?;
+        let last = page.items.last().filter(|_| page.has_more);
+        response.next_start_after = last.map(|last| last.name[strip_prefix.len()..].to_owned());
+        let deadline = Instant::now() + OWNERS_TIMEOUT;
+        let mut events = stream::iter(page.items)
+            .map(|record| self.current_event(record, deadline))
+            .buffered(OWNER_REQUESTS_MAX);
+        while let Some(event) = events.next().await {
+            response
+                .streams
+                .extend(event.and_then(|event| watch.show(&event)));
+        }
+        Ok(response)
+    }
+
+    /// If the owner does not answer, the flushed state is enough: the flush of any later record queues an event.
+    async fn current_event(&self, record: StreamRecord, deadline: Instant) -> Option<Event> {
+        if record.deletion.is_some() || !record.is_watchable() {
+            return None;
+        }
+        if let Some(open) = record.open.filter(|_| Instant::now() < deadline)
+            && let Ok(Some(channel)) = self.channels.get(open.channel)
+            && let Ok(Ok(view)) = timeout_at(deadline, ask_view(&channel, record.id)).await
+        {
+            return record.event_at(view.tail.seq_num, view.closed_at);
+        }
+        record.flushed_event()
+    }
+
+    fn stream_record(&self, id: StreamId) -> Result<Option<StreamRecord>, ServiceError> {
+        self.meta
+            .state()
+            .stream_by_id(id)
+            .map_err(|error| read_error(&error.into()))
+    }
+}
+
+pub(super) const READ_ONLY: &str =
+    "the stream is a watch, which clients cannot append to, trim, fence, close or fork";
