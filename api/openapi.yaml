@@ -611,6 +611,25 @@ paths:
         "200": {$ref: "#/components/responses/StreamImport"}
         "412": {$ref: "#/components/responses/ConditionFailed"}
         default: {$ref: "#/components/responses/Error"}
+  /v1/streams/{stream}/watched:
+    get:
+      operationId: listWatched
+      tags: [streams]
+      summary: List the streams that a watch reports
+      security: [{token: [read]}]
+      description: Not in S2. Names are as in the watch's events. Follow the watch from the first page's position.
+      parameters:
+        - $ref: "#/components/parameters/BasinHeader"
+        - $ref: "#/components/parameters/Stream"
+        - $ref: "#/components/parameters/Prefix"
+        - $ref: "#/components/parameters/StartAfter"
+        - $ref: "#/components/parameters/Limit"
+      responses:
+        "200":
+          description: One page, in byte order of the names. It can be empty although more follow.
+          content: {application/json: {schema: {$ref: "#/components/schemas/WatchedPage"}}}
+        default: {$ref: "#/components/responses/Error"}
+
   /v1/streams/{stream}/export:
     get:
       operationId: exportStream
@@ -919,6 +938,36 @@ components:
       properties:
         stream: {$ref: "#/components/schemas/StreamName"}
         config: {$ref: "#/components/schemas/StreamConfig"}
+        watch: {$ref: "#/components/schemas/Watch"}
+    Watch:
+      type: object
+      description: |
+        Not in S2. The server writes the state of all streams with this prefix into the stream. Creating one also needs
+        `list-streams` and `check-tail` for the prefix.
+      required: [prefix]
+      properties:
+        prefix: {type: string}
+        strip_prefix: {type: string, description: The start of `prefix` that events leave out of names.}
+    WatchedPage:
+      type: object
+      required: [epoch, next_seq_num, next_offset, streams, next_start_after]
+      properties:
+        epoch: {type: string}
+        next_seq_num: {type: integer, format: int64, description: The watch reports all later changes from here on.}
+        next_offset: {type: string, description: The same position for a Durable Streams reader.}
+        next_start_after: {type: [string, "null"], description: Null on the last page.}
+        streams:
+          type: array
+          items:
+            type: object
+            required: [stream, tag, tail, offset, closed, deleted]
+            properties:
+              stream: {$ref: "#/components/schemas/StreamName"}
+              tag: {type: string}
+              tail: {type: integer, format: int64}
+              offset: {type: string}
+              closed: {type: boolean}
+              deleted: {type: boolean}
     StreamInfo:
       type: object
       required: [name, cipher, created_at, deleted_at]
@@ -934,6 +983,8 @@ components:
           format: date-time
           description: When the stream is deleted. With `ttl_secs`, only the earliest possible time.
         forked_from: {type: string, description: "The source of a fork, if it is within the token's scope."}
+        tag: {type: string, description: Only in lists. Distinguishes the stream from earlier ones of its name.}
+        watch: {$ref: "#/components/schemas/Watch"}
         summary: {$ref: "#/components/schemas/StreamSummary"}
     StreamSummary:
       type: object
@@ -1166,6 +1217,7 @@ components:
       properties:
         imports_enabled: {type: boolean}
         durable_streams_enabled: {type: boolean, description: "Whether closing, exports and `durable` are supported."}
+        watches_enabled: {type: boolean}
     BasinImport:
       type: object
       required: [importing, revision]

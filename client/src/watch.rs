@@ -19,6 +19,7 @@ const VERIFY_AFTER: Duration = Duration::from_secs(30);
 #[non_exhaustive]
 pub enum WatchUpdate {
     /// A list of all watched streams begins. This comes first, and again whenever events may have been missed.
+    /// Discard all merged states: after a restore, tails can be lower and deleted streams can be back.
     Reset,
     /// The list is complete. A stream that was known before the `Reset` and not listed has been deleted.
     Listed,

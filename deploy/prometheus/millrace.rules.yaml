@@ -345,6 +345,14 @@ groups:
           description: Data may not be deleted, compacted or repaired. Read the task's name and error in /readyz.
           runbook: docs/operate/scaling.md#background-tasks
 
+      - alert: MillraceWatchOverflow
+        expr: millrace_condition{job=~".*millrace.*",name="watch_overflow"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A watch has dropped events
+          description: Its consumers list their streams again. Read its name in /readyz of {{ $labels.instance }}.
+          runbook: docs/guides/watches.md#limits
+
       - alert: MillraceCacheUnused
         expr: millrace_condition{job=~".*millrace.*",name="cache_unused"} > 0
         labels: {severity: warning}

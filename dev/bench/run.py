@@ -19,6 +19,7 @@ import steady
 import store_requests
 import ttl
 import versus
+import watches
 from options import add_common
 from report import publish
 
@@ -30,6 +31,7 @@ BENCHMARKS = [
     ttl.BENCHMARK,
     churn.BENCHMARK,
     steady.BENCHMARK,
+    watches.BENCHMARK,
     frontends.BENCHMARK,
     counts.BENCHMARK,
     store_requests.BENCHMARK,

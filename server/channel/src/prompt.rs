@@ -15,10 +15,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const WATCH_SLOTS_MAX: usize = 10_000;
-const NODE_SLOTS_MAX: usize = 40_000;
-/// Watches with more slots than this get only half of the node's, so that a few busy ones cannot delay all others.
-const SMALL_SLOTS_MAX: usize = 64;
+const SLOTS_MAX: usize = 40_000;
+/// A watch gets another slot only while this many times its own are free, so the busiest ones drop events first.
+const FREE_FACTOR: usize = 3;
 
 /// Shared by a node's channels and the task that appends the events.
 #[derive(Default)]
@@ -56,12 +55,7 @@ impl Queues {
             *slot = Some(event);
             return;
         }
-        let node_max = if used < SMALL_SLOTS_MAX {
-            NODE_SLOTS_MAX
-        } else {
-            NODE_SLOTS_MAX / 2
-        };
-        if used >= WATCH_SLOTS_MAX || self.slots >= node_max {
+        if self.slots + FREE_FACTOR * used >= SLOTS_MAX {
             self.dropped += 1;
             return;
         }
@@ -149,12 +143,12 @@ mod tests {
     fn busy_watches_are_limited_and_leave_slots_for_others() {
         let mut queues = Queues::default();
         for watch in 0..5 {
-            (0..=WATCH_SLOTS_MAX).for_each(|stream| push(&mut queues, watch, stream, 1));
+            (0..=10_000).for_each(|stream| push(&mut queues, watch, stream, 1));
         }
         let used: Vec<_> = queues.watches.values().map(|it| it.slots.len()).collect();
-        assert_eq!(used, [10_000, 10_000, 64, 64, 64]);
+        assert_eq!(used, [10_000, 7500, 5625, 4219, 3164]);
         assert_eq!(queues.dropped as usize + queues.slots, 50_005);
         (5..50_000).for_each(|watch| push(&mut queues, watch, 1, 1));
-        assert_eq!(queues.slots, NODE_SLOTS_MAX);
+        assert_eq!(queues.slots, SLOTS_MAX);
     }
 }

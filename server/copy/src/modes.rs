@@ -192,10 +192,10 @@ async fn finish(copier: &Arc<Copier>, basins: &[Arc<Basin>]) -> Result<Outcome> 
     }
     let opened = pass(copier, &current, Step::Open, "opening", "").await;
     opened.context("the cut-over is incomplete; run --finish again")?;
+    watches::create_pending(copier).await?;
     for basin in &current {
         copier.retry(|| basins::release(copier, &basin.name)).await?;
     }
-    watches::create_pending(copier).await?;
 
     let late = "the streams are open, but the source changed during the cut-over";
     let confirmed = pass(copier, &current, Step::Confirm, "comparing tails again", late).await;

@@ -1,4 +1,4 @@
-//! Watches are created anew at the target after the cut-over. Their events are not copied: the new epoch tells
+//! Watches are created anew at the target during the cut-over. Their events are not copied: the new epoch tells
 //! consumers to list their streams again.
 
 use anyhow::Context;
@@ -10,7 +10,7 @@ use crate::copier::Copier;
 use crate::stream::{Step, Visited, foreign};
 use crate::sweep::Job;
 
-/// A watch that waits for its basin to be released.
+/// A watch that waits until all streams are open, because each opening would change its epoch.
 pub struct Pending {
     basin: BasinName,
     name: StreamName,
@@ -59,8 +59,9 @@ pub async fn create_pending(copier: &Copier) -> anyhow::Result<()> {
     for watch in &pending {
         let Pending { basin, name, .. } = watch;
         let created = copier.retry(|| create(copier, watch)).await;
-        created
-            .with_context(|| format!("failed to create the watch {basin}/{name}; run the command again"))?;
+        created.with_context(|| {
+            format!("the cut-over is incomplete: failed to create the watch {basin}/{name}")
+        })?;
     }
     Ok(())
 }

@@ -17,3 +17,4 @@ mod supervised;
 mod support;
 mod traces;
 mod upgrade;
+mod watches;

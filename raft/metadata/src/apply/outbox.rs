@@ -20,10 +20,9 @@ use crate::state::txn::Txn;
 
 const EVENTS_PER_ROW: usize = 16;
 const ENTRY_BYTES_MAX: u64 = 16 << 20;
-const WATCH_BYTES_MAX: u64 = 32 << 20;
 const CLUSTER_BYTES_MAX: u64 = 256 << 20;
-/// Larger outboxes get only half of the cluster's limit, so that a few busy watches cannot overflow all others.
-const SMALL_BYTES_MAX: u64 = 64 << 10;
+/// An outbox grows only while this many times its size stays free, so the largest ones overflow first.
+const FREE_FACTOR: u64 = 7;
 
 /// Call it once, after the command has written its rows to `txn`.
 pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
@@ -62,6 +61,7 @@ pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
     }
     for watch in invalidated {
         advance_epoch(txn, watch, 1, index)?;
+        edit_outbox(txn, watch, index, |outbox| outbox.valid_from = index)?;
     }
     let mut events = Vec::from_iter(events);
     // If the entry is too large, the busiest watches overflow.
@@ -84,13 +84,11 @@ fn push(
     let bytes: u64 = events.iter().map(Event::bytes).sum();
     let grown = bytes + txn.row::<Outboxes>(&watch)?.map_or(0, |it| it.bytes);
     let watch_max = txn.row::<Streams>(&watch)?.and_then(|it| it.watch?.outbox_bytes);
-    let cluster_max = if grown <= SMALL_BYTES_MAX {
-        CLUSTER_BYTES_MAX
-    } else {
-        CLUSTER_BYTES_MAX / 2
-    };
     let total = bytes + View::new(&*txn).watch_totals()?.outbox_bytes;
-    if bytes > room || grown > watch_max.unwrap_or(WATCH_BYTES_MAX) || total > cluster_max {
+    if bytes > room
+        || total + FREE_FACTOR * grown > CLUSTER_BYTES_MAX
+        || watch_max.is_some_and(|max| grown > max)
+    {
         // Even if the last epoch is still pending here, its announcement may have been read already.
         advance_epoch(txn, watch, u64::from(!planted(Bug::OverflowKeepsEpoch)), index)?;
         edit_outbox(txn, watch, index, |outbox| outbox.has_overflowed = true)?;

@@ -36,12 +36,14 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
         }
         return Ok(response);
     }
-    if basin.reserves_for_import(None) {
-        return Err(Refused::Importing.into());
-    }
-    if overlap(txn, basin.id, &c.watch)? >= OVERLAP_MAX {
+    // An importing basin accepts watches, so that a copy has them before its clients arrive.
+    let mut watch = c.watch.clone();
+    // A copy also creates the watches of tenants with an operator's token.
+    watch.is_scoped = watch.is_scoped || overlap(txn, basin.id, &watch)? >= OVERLAP_MAX;
+    if watch.is_scoped && overlap(txn, basin.id, &watch)? >= OVERLAP_MAX {
         let why = format!(
-            "at most {OVERLAP_MAX} watches can cover one stream name; read an existing watch, or delete one"
+            "too many watches cover the same stream names (the limit is {OVERLAP_MAX}, or twice that with a token \
+             for the whole basin); read an existing watch, or delete one"
         );
         return Err(Refused::LimitReached(why).into());
     }
@@ -55,7 +57,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
     let record = StreamRecord {
         cipher: None,
         durable: Some(Box::new(settings)),
-        watch: Some(Box::new(c.watch.clone())),
+        watch: Some(Box::new(watch)),
         ..stream::blank(
             &CreateStream {
                 config,
@@ -99,7 +101,7 @@ fn overlap(txn: &Txn<'_>, basin: BasinId, new: &Watch) -> Outcome<usize> {
         let watch = txn.row::<Streams>(&id)?.and_then(|it| it.watch);
         outer += usize::from(watch.is_some_and(|it| it.is_scoped == new.is_scoped));
     }
-    let key = WatchPrefixes::key(&(basin, new.is_scoped, new.spec.prefix.clone().into()));
+    let key = WatchPrefixes::key(&(basin, new.is_scoped, new.indexed_prefix().to_vec()));
     let inner = txn.rows::<WatchPrefixes>(&key, Some(&key), INNER_PREFIXES_MAX + 1)?;
     if inner.len() > INNER_PREFIXES_MAX {
         let why = format!(
@@ -120,10 +122,10 @@ fn overlap(txn: &Txn<'_>, basin: BasinId, new: &Watch) -> Outcome<usize> {
 
 /// Registers a watch under its prefix, or removes a deleted one. Idempotent, and does nothing for other streams.
 pub fn update_registry(txn: &mut Txn<'_>, record: &StreamRecord) -> Result<(), StoreError> {
-    let Some(Watch { spec, is_scoped, .. }) = record.watch.as_deref() else {
+    let Some(watch) = record.watch.as_deref() else {
         return Ok(());
     };
-    let key = (record.basin, *is_scoped, spec.prefix.clone().into_bytes());
+    let key = (record.basin, watch.is_scoped, watch.indexed_prefix().to_vec());
     let mut watches = txn.row::<WatchPrefixes>(&key)?.unwrap_or_default();
     let before = watches.len() as i64;
     watches.retain(|id| *id != record.id);
@@ -132,7 +134,7 @@ pub fn update_registry(txn: &mut Txn<'_>, record: &StreamRecord) -> Result<(), S
     write_list::<WatchPrefixes, _>(txn, &key, watches);
 
     let mut lengths = txn.row::<WatchPrefixLengths>(&record.basin)?.unwrap_or_default();
-    let (is_scoped, len) = (*is_scoped, spec.prefix.len() as u32);
+    let (is_scoped, len) = (watch.is_scoped, watch.indexed_prefix().len() as u32);
     let found = lengths
         .iter()
         .position(|it| (it.is_scoped, it.len) == (is_scoped, len));

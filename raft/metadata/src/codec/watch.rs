@@ -9,7 +9,7 @@ use crate::record::watch::{Event, Outbox, OutboxPosition, PrefixLength, Watch, W
 
 messages! {
     Event = pb::outbox_row::Event { name, tag, tail, closed_at, offset_tag, deleted };
-    Outbox = pb::Outbox { after, bytes, has_new_epoch, has_overflowed };
+    Outbox = pb::Outbox { after, bytes, has_new_epoch, has_overflowed, valid_from };
     OutboxPosition = pb::OutboxPosition { index, part };
     PrefixLength = pb::watch_prefix_lengths::Length { is_scoped, len, watches };
     Watch = pb::Watch { is_scoped, epoch, outbox_bytes, outbox_only } flatten spec: WatchSpec { prefix, strip_prefix };

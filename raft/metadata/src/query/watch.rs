@@ -26,7 +26,7 @@ impl View<'_> {
         Ok(self.state.row::<WatchTotalsTable>(&())?.unwrap_or_default())
     }
 
-    /// The watches whose prefixes this name starts with.
+    /// The watches whose indexed prefixes this name starts with.
     pub fn watches_of(&self, basin: BasinId, name: &str) -> Result<Vec<StreamId>, StoreError> {
         let mut watches = Vec::new();
         for length in self.state.row::<WatchPrefixLengths>(&basin)?.unwrap_or_default() {
@@ -57,16 +57,17 @@ impl View<'_> {
             [OutboxRows::PREFIX, &id.to_bytes()].concat(),
             limit.min(FORGOTTEN_ROWS_MAX),
         );
-        let (mut events, mut through, mut has_more) = (Vec::new(), outbox.after, true);
-        while has_more && events.len() < limit {
+        let (mut events, mut through, mut has_more, mut read) = (Vec::new(), outbox.after, true, 0);
+        while has_more && read < limit {
             let after = OutboxRows::key(&(id, through));
             let rows = self
                 .state
                 .rows::<OutboxRows>(&prefix, Some(&after), ROWS_PER_SCAN)?;
             has_more = rows.len() == ROWS_PER_SCAN;
             for ((_, position), row) in rows {
-                if events.len() < limit {
-                    events.extend(row);
+                if read < limit {
+                    read += row.len();
+                    events.extend(row.into_iter().filter(|_| position.index >= outbox.valid_from));
                     through = position;
                 }
             }

@@ -8,13 +8,16 @@ use millrace_api::position::SeqNum;
 
 use super::StreamRecord;
 
+/// Bounds the lookups for one name, which takes one for each length in use.
+const INDEXED_PREFIX_MAX: usize = 128;
+
 /// Only the epoch ever changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watch {
     /// Includes the automatic prefix of the creator's token.
     pub spec: WatchSpec,
-    /// Its creator could not see the whole basin. The two kinds are limited separately, so that a tenant cannot keep an
-    /// operator from creating a watch.
+    /// It counts toward the limit for tokens that see only part of the basin. The others have a second limit, so that
+    /// a tenant cannot keep an operator from creating a watch.
     pub is_scoped: bool,
     /// Starts at a random value, and changes whenever events may have been lost.
     pub epoch: u64,
@@ -36,12 +39,20 @@ impl Watch {
         }
     }
 
+    /// Events are queued for all names that start with this, and [`Self::show`] checks the rest of a long prefix.
+    pub fn indexed_prefix(&self) -> &[u8] {
+        &self.spec.prefix.as_bytes()[..self.spec.prefix.len().min(INDEXED_PREFIX_MAX)]
+    }
+
     pub fn epoch_text(&self) -> String {
         format!("{:x}", self.epoch)
     }
 
-    /// The event as clients see it. `None` if no valid name remains without the stripped prefix.
+    /// The event as clients see it. `None` if it is outside the prefix, or no valid name remains after stripping.
     pub fn show(&self, event: &Event) -> Option<WatchedStream> {
+        if !event.name.starts_with(&self.spec.prefix) {
+            return None;
+        }
         let offset = Offset {
             seq_num: event.closed_at.unwrap_or(event.tail),
             tag: event.offset_tag,
@@ -153,7 +164,7 @@ pub struct WatchTotals {
     pub overflows: u64,
 }
 
-/// Counts the watches of a basin whose prefixes have this length. A name is looked up once for each length in use.
+/// Counts the watches of a basin whose prefixes have this length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PrefixLength {
     pub is_scoped: bool,
@@ -178,4 +189,6 @@ pub struct Outbox {
     pub has_new_epoch: bool,
     /// An overflow is the reason for that.
     pub has_overflowed: bool,
+    /// Rows of earlier log entries may contradict the current state, and are forgotten without being appended.
+    pub valid_from: u64,
 }

@@ -68,10 +68,8 @@ pub fn check(state: &dyn Read) {
     let mut reachable = 0;
     for watch in view.outboxes(None, usize::MAX).unwrap() {
         let page = view.outbox_page(watch, usize::MAX).unwrap().unwrap();
-        assert_eq!(
-            page.outbox.bytes,
-            page.events.iter().map(Event::bytes).sum::<u64>()
-        );
+        let bytes: u64 = page.events.iter().map(Event::bytes).sum();
+        assert!(bytes == page.outbox.bytes || page.outbox.valid_from > 0);
         reachable += page.outbox.bytes;
     }
     let rows = all_behind::<OutboxRows>(state, OutboxRows::PREFIX);

@@ -103,8 +103,8 @@ fn an_overflow_survives_a_proposal_to_forget_that_is_in_flight() {
 }
 
 #[test]
-fn half_of_the_cluster_limit_is_kept_for_small_outboxes() {
-    for (used, queued) in [(0, 200), (128 << 20, 128), ((256 << 20) - 1024, 2)] {
+fn an_outbox_gets_an_eighth_of_what_the_others_leave() {
+    for (used, queued) in [(0, 200), ((256 << 20) - (512 << 10), 128), (256 << 20, 0)] {
         let mut model = watched(None);
         let totals = WatchTotals {
             watches: 1,
@@ -124,8 +124,9 @@ fn half_of_the_cluster_limit_is_kept_for_small_outboxes() {
 }
 
 #[test]
-fn a_loss_of_records_changes_the_epoch_but_no_tag() {
+fn a_loss_of_records_changes_the_epoch_and_drops_older_events_but_keeps_tags() {
     let mut model = watched(None);
+    model.ok(delete_stream("s2"));
     let tag = model.by_id(1).identity().tag;
     for (stream, expected) in [(1, "epoch 1"), (100, "epoch 2")] {
         model.ok(ForgetProducers {
@@ -156,6 +157,12 @@ fn a_deleted_watch_queues_nothing_and_its_outbox_can_be_dropped() {
 #[test]
 fn eight_watches_of_each_kind_cover_a_name_in_any_order_of_creation() {
     let mut model = Model::with_channel();
+    let by_operator = create;
+    let create = |id, prefix| {
+        let mut command = by_operator(id, prefix);
+        command.watch.is_scoped = true;
+        command
+    };
     for (id, prefix) in (1..).zip([
         "abcd", "abc", "abc", "abd", "abe", "b", "ab", "a", "a", "", "abcde",
     ]) {
@@ -165,11 +172,12 @@ fn eight_watches_of_each_kind_cover_a_name_in_any_order_of_creation() {
         assert_eq!(model.code(create(20, prefix)), "quota_exhausted", "{prefix}");
     }
     model.ok(create(20, "abcx"));
-    let mut scoped = create(21, "abcde");
-    scoped.watch.is_scoped = true;
-    model.ok(scoped);
+    for id in 30..38 {
+        model.ok(by_operator(id, ""));
+    }
+    assert_eq!(model.code(by_operator(38, "")), "quota_exhausted");
     model.ok(delete_stream("w2"));
-    model.ok(create(22, ""));
+    model.ok(by_operator(38, ""));
     check(&model.state);
 }
 
@@ -208,4 +216,18 @@ fn the_fixed_configuration_and_the_prefix_never_change() {
     patch.change.delete_on_empty_min_age_secs = Patch::Set(1);
     assert_eq!(model.code(patch), "invalid");
     assert_eq!(model.by_id(100), before);
+}
+
+#[test]
+fn a_long_prefix_shows_only_its_own_streams() {
+    let (mut model, start) = (Model::with_channel(), "€".repeat(100));
+    let watch = model.ok(create(100, &format!("{start}a"))).stream.watch.unwrap();
+    model.ok(create_stream(&format!("{start}a1"), 1));
+    model.ok(create_stream(&format!("{start}b1"), 2));
+    let events = page(&model, 10).unwrap().events;
+    let shown = events
+        .iter()
+        .filter_map(|it| watch.show(it))
+        .map(|it| it.stream.to_string());
+    assert_eq!(Vec::from_iter(shown), [format!("{start}a1")]);
 }

@@ -573,7 +573,10 @@ impl ChannelState {
                 .push(Effect::Read(read.reply, Err(Refusal::NotHere { applied: 0 })));
             return;
         };
-        streamlet.touched_at = now;
+        // A request for the state alone, as lists make, does not keep the stream active.
+        if read.wait || read.seek != Seek::SeqNum(SeqNum::MAX) {
+            streamlet.touched_at = now;
+        }
         if streamlet.closing {
             self.effects
                 .push(Effect::Read(read.reply, Err(Refusal::Deleting)));

@@ -34,3 +34,4 @@ pub mod traffic;
 mod transport;
 mod trims;
 mod usage;
+mod watches;

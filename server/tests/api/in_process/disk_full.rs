@@ -12,13 +12,15 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_metadata::record::watch::Watch;
 use millrace_server_base::env::{Ambient, Disk, Env};
 use millrace_server_base::space::BALLAST_FILE;
 use millrace_server_node::config::Settings;
+use millrace_server_service::context::RequestContext;
 use tokio::time::sleep;
 
 use super::durable;
-use crate::cell::{Running, env, eventually, stream, with_files};
+use crate::cell::{Running, basin, env, eventually, stream, with_files};
 
 const MIB: u64 = 1 << 20;
 const VOLUME_BYTES: u64 = 80 * MIB;
@@ -250,5 +252,55 @@ async fn an_orphan_that_fills_the_disk_goes_long_before_the_next_regular_sweep()
     let node = volume.start(Duration::from_secs(3600)).await;
     eventually("an append", async || takes(&node, &name).await).await;
     assert!(!path.exists());
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_delay_no_deletion_and_then_catch_up_or_change_their_epoch() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let node = volume.start(Duration::from_millis(100)).await;
+    let (names, basin) = (["a", "b", "c"].map(stream), basin());
+    for name in &names {
+        node.create(name).await.unwrap();
+    }
+    for (name, outbox_bytes) in [("large", None), ("small", Some(40))] {
+        let (ctx, watch) = (
+            RequestContext::internal(),
+            Watch {
+                outbox_bytes,
+                ..Watch::default()
+            },
+        );
+        node.frontend
+            .create_watch(ctx, &basin, stream(name), Default::default(), watch)
+            .await
+            .unwrap();
+        eventually("the first epoch", async || node.tail(&stream(name)).await == 1).await;
+    }
+    volume
+        .foreign_bytes
+        .store(VOLUME_BYTES - RESERVE_BYTES + 4 * MIB, SeqCst);
+    eventually("the disk is full", async || is_refusing(&node)).await;
+    for name in &names {
+        node.delete(name).await;
+    }
+    eventually("the overflow", async || node.has_condition("watch_overflow")).await;
+    assert_eq!(node.metric("millrace_watch_outbox_bytes").await, Some(4 * 33));
+
+    volume.foreign_bytes.store(0, SeqCst);
+    eventually("the outboxes drain", async || {
+        node.metric("millrace_watch_outbox_bytes").await == Some(0)
+    })
+    .await;
+    for (name, expected) in [("large", (1, 3)), ("small", (2, 1))] {
+        let mut bodies = node.all_bodies(&stream(name)).await;
+        bodies.dedup();
+        let deletions = bodies
+            .iter()
+            .filter(|it| it.contains(r#""deleted":true"#))
+            .count();
+        assert_eq!((bodies.len() - deletions, deletions), expected, "{bodies:?}");
+    }
     node.stop().await;
 }

@@ -37,6 +37,8 @@ pub enum Setup {
     Writer,
     /// No stream, but a source with one record, whose name is the stream's with `-source`.
     Source,
+    /// The stream is a watch that has announced its epoch.
+    Watch,
 }
 
 /// What an allowed request does. The tests also check that it does nothing that its row leaves out.
@@ -191,6 +193,9 @@ pub fn rows() -> Vec<Row> {
         changes("reconfigure a stream", Stream, call(Call::ReconfigureStream(stream_config())), &[Op::ReconfigureStream], stream,
             &[Deletes]),
         changes("delete a stream", Stream, call(Call::DeleteStream), &[Op::DeleteStream], stream, &[Deletes]),
+        changes("create a watch", Source, Request::Named(|api| Call::CreateWatch(api.stream.clone())), &[Op::CreateStream], stream,
+            &[NewStream]).also(&[Op::ListStreams, Op::CheckTail]),
+        reads("list watched streams", Watch, call(Call::ListWatched), &[Op::Read], stream, &[]),
 
         changes("append", Stream, append(&[data()]), &[Op::Append], stream, &[Appends(9)]),
         changes("fence", Stream, append(&[fence("mine")]), &[Op::Append], stream, &[Appends(19)]).also(&[Op::Fence]),

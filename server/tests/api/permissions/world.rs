@@ -1,6 +1,7 @@
 //! The basin, stream and token that a row's request acts on.
 
 use millrace_api::access::Scope;
+use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -44,6 +45,13 @@ impl<'a> World<'a> {
                 if row.read().is_some() {
                     api.write(&["x"]).await;
                 }
+            }
+            Setup::Watch => {
+                root.ok(Call::CreateWatch(PREFIX.into())).await;
+                eventually("the epoch is announced", async || {
+                    root.ok(Call::CheckTail).await["tail"]["seq_num"] == 1
+                })
+                .await;
             }
             Setup::Token => drop(issue(&root, &root.basin, &Scope::all().into()).await),
             Setup::Import => {

@@ -28,6 +28,9 @@ pub enum Call {
     DeleteStream,
     CheckTail,
     CreateLink,
+    /// Of the streams with this prefix.
+    CreateWatch(String),
+    ListWatched,
     ListTokens(List),
     IssueToken(Value),
     RevokeToken(String),

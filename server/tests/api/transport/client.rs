@@ -136,6 +136,8 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         }
         Call::DeleteStream => json!(stream.delete().await?),
         Call::CheckTail => json!({"tail": stream.check_tail().await?}),
+        Call::CreateWatch(prefix) => stream_item(stream.create_watch(prefix, Default::default()).await?),
+        Call::ListWatched => json!(format!("{:?}", stream.follow_watch().next().await.unwrap()?)),
         Call::CreateLink => json!({"path": stream.read_link(Duration::from_secs(3600)).await?.path()}),
         Call::ListTokens(options) => {
             let reply = client.tokens_page(list(options)).await?;

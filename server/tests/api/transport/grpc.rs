@@ -286,6 +286,17 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
                 tail: reply.tail.unwrap().into()
             })
         }
+        Call::CreateWatch(prefix) => {
+            let watch = Some(Watch { prefix, strip_prefix: String::new() });
+            let request = CreateStreamRequest { basin, stream, config: None, request_token, watch };
+            let reply: CreateStreamResponse = unary(api, "BasinService/CreateStream", request).await?;
+            stream_item(reply.stream.unwrap())
+        }
+        Call::ListWatched => {
+            let request = ListWatchedRequest { basin, stream, ..Default::default() };
+            let reply: ListWatchedResponse = unary(api, "BasinService/ListWatched", request).await?;
+            json!(format!("{reply:?}"))
+        }
         Call::CreateLink => {
             let request = CreateReadLinkRequest { basin, stream, expiry: None };
             let reply: CreateReadLinkResponse = unary(api, "BasinService/CreateReadLink", request).await?;

@@ -151,6 +151,11 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         Call::ReconfigureStream(change) => (Method::PATCH, stream.into(), change),
         Call::DeleteStream => delete(stream),
         Call::CheckTail => get(&format!("{RECORDS}/tail")),
+        Call::CreateWatch(prefix) => post(
+            "/v1/streams",
+            json!({"stream": api.stream, "watch": {"prefix": prefix}}),
+        ),
+        Call::ListWatched => get("/v1/streams/{stream}/watched"),
         Call::CreateLink => post("/v1/streams/{stream}/read-links", json!({})),
         Call::ListTokens(page) => list("access-tokens", page),
         Call::IssueToken(token) => post("/v1/access-tokens", token),
@@ -173,7 +178,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
     let status = match call {
         Call::Http(..) => return Ok(serde_json::from_slice(&reply.body).unwrap_or_default()),
         // As in S2, a replayed creation is 201 for a stream and 200 for a basin.
-        Call::CreateStream(_) | Call::CreateLink | Call::IssueToken(_) => 201,
+        Call::CreateStream(_) | Call::CreateWatch(_) | Call::CreateLink | Call::IssueToken(_) => 201,
         _ if outcome.as_deref() == Some("created") => 201,
         Call::DeleteBasin | Call::DeleteStream => 202,
         Call::RevokeToken(_) => 204,

@@ -365,7 +365,11 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             let input = GetStreamMetricsInput::new(basin_name, name, StreamMetricSet::Storage(period(range)));
             s2.get_stream_metrics(input).await.map(|_| Value::Null)?
         }
-        Call::CreateLink | Call::RevokeTokenTree(_) | Call::Http(..) => return Err(Refusal::Unsupported),
+        Call::CreateLink
+        | Call::CreateWatch(_)
+        | Call::ListWatched
+        | Call::RevokeTokenTree(_)
+        | Call::Http(..) => return Err(Refusal::Unsupported),
     })
 }
 

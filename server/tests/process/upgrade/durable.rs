@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-use millrace_client::{AppendSessionOptions, Batch, Client, Record};
+use futures::StreamExt;
+use millrace_client::{AppendSessionOptions, Batch, Client, Record, WatchUpdate};
 use millrace_metadata::version::{Feature, VERSION_MAX};
 use millrace_testkit::http_client;
 use reqwest::Method;
@@ -14,12 +15,30 @@ const BASIN: &str = "flushed-1";
 /// It has 200 records, and requires timestamps.
 const STREAM: &str = "log/3";
 
-/// Finalizes the upgrade through this node, and checks what version 4 adds before and after.
+/// Finalizes the upgrade through this node, and checks what versions 4 and 5 add before and after.
 pub async fn assert_finalizes(node: &Running) {
     if !node.meta.version().unwrap().has(Feature::DurableStreams) {
         assert_refused(node).await;
     }
+    let client = Client::builder()
+        .endpoints([&node.url])
+        .request_timeout(PATIENCE)
+        .build()
+        .unwrap();
+    let watch = client.basin(BASIN).unwrap().stream("watch").unwrap();
+    let refused = watch.create_watch(STREAM, Default::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("needs version 5"), "{refused}");
     assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
+    watch.create_watch(STREAM, Default::default()).await.unwrap();
+    let mut updates = watch.follow_watch();
+    let mut next = async || {
+        tokio::time::timeout(PATIENCE, updates.next())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap()
+    };
+    while next().await != WatchUpdate::Listed {}
 
     let mut kept = String::new();
     for number in 0..200 {
@@ -41,6 +60,7 @@ pub async fn assert_finalizes(node: &Running) {
     }
     assert_eq!(read(node, "fork").await, (format!("{kept}!"), false));
     assert_eq!(read(node, STREAM).await, (kept, true));
+    while !matches!(next().await, WatchUpdate::Stream(it) if it.closed && it.tail == 201) {}
 }
 
 async fn assert_refused(node: &Running) {

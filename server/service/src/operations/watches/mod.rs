@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use millrace_api::config::{Named, StreamConfig};
+use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::json::{self, ListWatchedResponse, WatchSpec};
 use millrace_api::name::{BasinName, StreamName};
@@ -177,23 +178,35 @@ impl Frontend {
         while let Some(event) = events.next().await {
             response
                 .streams
-                .extend(event.and_then(|event| watch.show(&event)));
+                .extend(event?.and_then(|event| watch.show(&event)));
         }
         Ok(response)
     }
 
     /// If the owner does not answer, the flushed state is enough: the flush of any later record queues an event.
-    async fn current_event(&self, record: StreamRecord, deadline: Instant) -> Option<Event> {
+    async fn current_event(
+        &self,
+        record: StreamRecord,
+        deadline: Instant,
+    ) -> Result<Option<Event>, ServiceError> {
         if record.deletion.is_some() || !record.is_watchable() {
-            return None;
+            return Ok(None);
         }
         if let Some(open) = record.open.filter(|_| Instant::now() < deadline)
             && let Ok(Some(channel)) = self.channels.get(open.channel)
             && let Ok(Ok(view)) = timeout_at(deadline, ask_view(&channel, record.id)).await
         {
-            return record.event_at(view.tail.seq_num, view.closed_at);
+            return Ok(record.event_at(view.tail.seq_num, view.closed_at));
         }
-        record.flushed_event()
+        let event = record.flushed_event();
+        // Only the owner knows whether its creation has finished, and a stream that is left out counts as deleted.
+        if event.is_none() && record.open.is_some() {
+            return Err(ServiceError::new(
+                ErrorCode::Unavailable,
+                "the owner of a new stream did not answer; retry",
+            ));
+        }
+        Ok(event)
     }
 
     fn stream_record(&self, id: StreamId) -> Result<Option<StreamRecord>, ServiceError> {
