@@ -51,14 +51,19 @@ export const deleteBasin = (basin) => request(`basins/${segment(basin)}`, { meth
 /** @type {(basin: string, query: ListQuery, signal: AbortSignal) => Promise<Page<Resource>>} */
 export const listStreams = (basin, query, signal) => list("streams", { headers: { "s2-basin": basin }, query, signal });
 
-/** @type {(ref: StreamRef, config: object) => Promise<unknown>} */
-export const createStream = ({ basin, stream }, config) =>
-  request("streams", {
+/** @param {StreamRef} ref @param {object} config @param {Resource["watch"]} watch */
+export async function createStream({ basin, stream }, config, watch) {
+  /** @type {Resource} */
+  const created = await request("streams", {
     method: "POST",
     headers: { "s2-basin": basin },
-    body: { stream, config },
-    needs: "create-stream",
+    body: { stream, config, watch },
+    needs: watch ? "create-stream, list-streams, check-tail" : "create-stream",
   });
+  if (watch && !created.watch) {
+    throw new ApiError("not_implemented", "The node does not support watches and created a plain stream. Delete it.");
+  }
+}
 
 /** @type {(ref: StreamRef, signal?: AbortSignal) => Promise<StreamConfig>} */
 export const streamConfig = (ref, signal) => streamRequest(ref, "", { signal, needs: "get-stream-config" });

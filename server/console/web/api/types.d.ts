@@ -18,6 +18,7 @@ export interface Resource {
   /** With a TTL, only the earliest possible time. */
   expires_at?: string;
   forked_from?: string;
+  watch?: { prefix: string };
   summary?: StreamSummary;
 }
 

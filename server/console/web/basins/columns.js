@@ -1,13 +1,14 @@
 /** @import { Resource } from "../api/types.js" */
 /** @import { Column } from "../ui/blocks.js" */
-import { expiryText } from "../config/fields.js";
+import { expiryText, watchedText } from "../config/fields.js";
 import { localMinute } from "../text/format.js";
 import { badge, muted, named } from "../ui/blocks.js";
 import { h } from "../ui/dom.js";
 import { icon } from "../ui/icons.js";
 
-/** The settings of a stream that the Durable Streams protocol created. @param {Resource} item */
-function durableNote(item) {
+/** A watch's prefix, or the settings of a stream that Durable Streams created. @param {Resource} item */
+function note(item) {
+  if (item.watch) return h("small", { class: "muted" }, "Watch of ", watchedText(item));
   const expiry = expiryText(item);
   const source = item.forked_from && [" · fork of ", named(item.forked_from)];
   return (
@@ -35,7 +36,7 @@ export function resourceColumns(kind, link, ...details) {
           cipher && badge(cipher, "info"),
         );
   return [
-    ["Name", (item) => [title(item), durableNote(item)], "main"],
+    ["Name", (item) => [title(item), note(item)], "main"],
     ...details,
     ["Created", (item) => muted(localMinute(item.created_at)), "number"],
   ];

@@ -2,6 +2,7 @@
 /** @import { Child } from "../ui/types.js" */
 import { duration, localMinute } from "../text/format.js";
 import { parseDuration } from "../text/parse.js";
+import { named } from "../ui/blocks.js";
 import { checkbox, disclosure, field, input, select } from "../ui/controls.js";
 import { h } from "../ui/dom.js";
 
@@ -38,8 +39,13 @@ export function expiryText({ ttl_secs, expires_at }) {
   return ttl_secs ? `after ${duration(BigInt(ttl_secs))} idle` : expires_at && localMinute(expires_at);
 }
 
-/** @param {StreamConfig} config @returns {Editor} */
-export function streamEditor(config) {
+/** The streams that a watch covers. @param {Resource} stream @returns {Child} */
+export function watchedText({ watch }) {
+  return watch && (watch.prefix ? ["prefix ", named(watch.prefix)] : "all streams");
+}
+
+/** @param {StreamConfig} config @returns {Editor & { setWatch: (isWatch: boolean) => void }} */
+export function streamEditor(config, isWatch = false) {
   const minAge = config.delete_on_empty?.min_age_secs;
   const modes = {
     "client-prefer": "Client's, or else arrival",
@@ -63,22 +69,31 @@ export function streamEditor(config) {
     future: watch(future, (text) => text === "true"),
     idle: watch(idle, (text) => ({ min_age_secs: text === "never" ? 0 : parseDuration(text, "Delete when empty") })),
   };
+  const fixedInWatch = [
+    field("Delete when empty", idle, "After a time such as 1h, or never."),
+    field("Timestamps", mode),
+    field("Future timestamps", future),
+  ];
+  const setWatch = (/** @type {boolean} */ on) => {
+    isWatch = on;
+    for (const element of fixedInWatch) element.hidden = on;
+  };
+  setWatch(isWatch);
   return {
+    setWatch,
     content: h(
       "div",
       { class: "fields" },
       field("Retention", retention, "Such as 12h, 30d or forever. Older records are deleted."),
-      field("Delete when empty", idle, "After a time such as 1h, or never."),
-      field("Timestamps", mode),
-      field("Future timestamps", future),
+      fixedInWatch,
       field("Storage class", storage, "A cluster that has only one class uses it for all streams."),
     ),
     changes: () =>
       ifAny({
         storage_class: read.storage(),
         retention_policy: read.retention(),
-        timestamping: ifAny({ mode: read.mode(), uncapped: read.future() }),
-        delete_on_empty: read.idle(),
+        timestamping: isWatch ? undefined : ifAny({ mode: read.mode(), uncapped: read.future() }),
+        delete_on_empty: isWatch ? undefined : read.idle(),
       }),
   };
 }

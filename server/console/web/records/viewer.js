@@ -8,7 +8,7 @@ import { describeStream } from "../api/resources.js";
 import { keyOf, setKey } from "../api/session.js";
 import { setQuery } from "../app/location.js";
 import { firstCommands } from "../basins/first-commands.js";
-import { expiryText, retentionText } from "../config/fields.js";
+import { expiryText, retentionText, watchedText } from "../config/fields.js";
 import { capitalize, localMinute } from "../text/format.js";
 import { empty, facts, muted, named } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
@@ -39,6 +39,7 @@ function storageText(inEffect, configured) {
 export class RecordViewer {
   #ref;
   #view;
+  #onWritable;
   /** @type {RecordList | JoinedText} */
   #list = new RecordList("text", () => this.#pause());
   #formats = segmented("Format", FORMATS, "", (format) => {
@@ -67,10 +68,11 @@ export class RecordViewer {
   #newer = button("Newer", () => this.#jump({ seq: this.#next }));
   summary = h("div", { class: "summary" });
 
-  /** @param {StreamRef} ref @param {View} view */
-  constructor(ref, view) {
+  /** @param {StreamRef} ref @param {View} view @param {(writable: boolean) => void} onWritable */
+  constructor(ref, view, onWritable) {
     this.#ref = ref;
     this.#view = view;
+    this.#onWritable = onWritable;
     const position = positionForm(
       view.query,
       (to) => this.#jump(to),
@@ -168,7 +170,7 @@ export class RecordViewer {
     this.#live.show("");
     this.#updatePager();
     try {
-      const { encrypted, closed, type } = await this.#describe(signal);
+      const { encrypted, closed, type, writable } = await this.#describe(signal);
       if (encrypted && !keyOf(this.#ref)) return this.#lock();
       const { records, next, tail, lead } = await this.#readPage(type, signal);
       const follow = query.get("follow") === "1";
@@ -180,8 +182,8 @@ export class RecordViewer {
         tail === 0n
           ? empty(
               "No records yet",
-              "Choose Append, or write from a terminal.",
-              firstCommands({ ...this.#ref, encrypted, json: formatOfType(type) === "json" }),
+              writable ? "Choose Append, or write from a terminal." : "The server writes the events of a watch.",
+              writable && firstCommands({ ...this.#ref, encrypted, json: formatOfType(type) === "json" }),
             )
           : empty("No records here", "This position is past the end, or its records were trimmed or have expired."),
       );
@@ -204,9 +206,12 @@ export class RecordViewer {
     signal.throwIfAborted();
     if (this.#createdAt && this.#createdAt !== info?.created_at) this.#search = undefined;
     this.#createdAt = info?.created_at;
+    const writable = !info?.watch;
+    this.#onWritable(writable);
     fill(
       this.summary,
       facts({
+        "Watch of": info && watchedText(info),
         "Next record": this.#tailText,
         Storage: storageText(info?.summary?.storage_class, config?.storage_class),
         Retention: config && retentionText(config),
@@ -220,7 +225,7 @@ export class RecordViewer {
     if (info && !info.cipher) setKey(this.#ref, null);
     const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
     this.#offerKey(encrypted);
-    return { encrypted, closed: info?.summary?.closed, type };
+    return { encrypted, closed: info?.summary?.closed, type, writable };
   }
 
   /** @param {boolean} offer */

@@ -9,7 +9,7 @@ import { firstCommands } from "../basins/first-commands.js";
 import { streamEditor } from "../config/fields.js";
 import { byteSize, count, localTime } from "../text/format.js";
 import { empty } from "../ui/blocks.js";
-import { disclosure, field, input } from "../ui/controls.js";
+import { checkbox, disclosure, field, input } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 import { listing } from "../ui/listing.js";
@@ -19,15 +19,29 @@ import { region } from "../ui/region.js";
 export function createStreamDialog(basin) {
   const name = input({ required: true });
   const editor = streamEditor({});
+  const watch = checkbox("Create a watch, which reports changes to other streams");
+  const prefix = input();
+  const prefixField = field(
+    "Watched prefix",
+    prefix,
+    "Leave it empty for all streams. Anyone who can read the watch sees their names and tails.",
+  );
+  prefixField.hidden = true;
+  watch.box.addEventListener("change", () => {
+    prefixField.hidden = !watch.box.checked;
+    editor.setWatch(watch.box.checked);
+  });
   const submit = async () => {
     const ref = { basin, stream: name.value };
-    await createStream(ref, editor.changes() ?? {});
+    await createStream(ref, editor.changes() ?? {}, watch.box.checked ? { prefix: prefix.value } : undefined);
     return streamHref(ref);
   };
   formDialog(
     "New stream",
     { action: "Create stream", submit, done: go },
     field("Name", name, "Up to 512 bytes. A shared prefix, as in orders/eu, groups streams for search and tokens."),
+    watch.element,
+    prefixField,
     disclosure("Override the basin's defaults", editor.content),
   );
 }

@@ -1,6 +1,6 @@
 /** @import { StreamRef } from "../api/types.js" */
 /** @import { View } from "../app/location.js" */
-import { configureStream, deleteStream, streamConfig } from "../api/resources.js";
+import { configureStream, deleteStream, describeStream, streamConfig } from "../api/resources.js";
 import { setKey } from "../api/session.js";
 import { go, href, streamHref } from "../app/location.js";
 import { streamEditor } from "../config/fields.js";
@@ -33,10 +33,16 @@ function deleteDialog(ref) {
 
 /** @param {StreamRef} ref @param {View} view */
 function streamSettings(ref, view) {
+  let isWatch = false;
   return settings(view.signal, {
-    load: (signal) => streamConfig(ref, signal),
+    async load(signal) {
+      const { info, config } = await describeStream(ref, signal);
+      isWatch = Boolean(info?.watch);
+      // If the token may not see the configuration, this reports the missing permission.
+      return config ?? streamConfig(ref, signal);
+    },
     save: (changes) => configureStream(ref, changes),
-    edit: streamEditor,
+    edit: (config) => streamEditor(config, isWatch),
     remove: ["Delete stream", "Permanently delete this stream and all its records.", () => deleteDialog(ref)],
   });
 }
@@ -54,19 +60,24 @@ export function streamPage(ref, tab, view) {
   const bar = tabs(streamHref(ref), "Records", tab);
   if (tab) return page(head, bar, tab === "usage" ? streamUsage(ref, view) : streamSettings(ref, view));
 
-  const viewer = new RecordViewer(ref, view);
   const done = (/** @type {string} */ message) => {
     toast(message);
     viewer.showAppended();
   };
-  const actions = [
-    button("Search", () => viewer.search(), { icon: "search" }),
-    button("Export", () => exportDialog(ref, view.signal), { icon: "download" }),
-    button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }),
+  const writes = [
     button("Fence", () => fenceDialog(ref, done)),
     button("Trim", () => trimDialog(ref, done)),
     button("Close", () => closeDialog(ref, done)),
     button("Append", () => appendDialog(ref, done), { kind: "primary", icon: "plus" }),
+  ];
+  const viewer = new RecordViewer(ref, view, (writable) => {
+    for (const action of writes) action.hidden = !writable;
+  });
+  const actions = [
+    button("Search", () => viewer.search(), { icon: "search" }),
+    button("Export", () => exportDialog(ref, view.signal), { icon: "download" }),
+    button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }),
+    writes,
   ];
   const element = page({ ...head, actions }, bar, viewer.summary, viewer.element);
   element.classList.add("full");

@@ -38,6 +38,44 @@ test("create, append and inspect with the keyboard alone", async ({ ui, page, cl
   expect(records).toMatchObject([{ body: "héllo", headers: [["kind", ""]] }]);
 });
 
+test("a watch is created, shows its prefix and offers no writes", async ({ ui, page, cluster, stream }) => {
+  const list = `basins/${stream.basin}`;
+  const create = async (name, prefix) => {
+    await ui.go(list);
+    await ui.button("New stream").click();
+    await ui.field("Name").fill(name);
+    await page.getByText("Override the basin's defaults").click();
+    // The server would refuse this for a watch.
+    await ui.field("Delete when empty").fill("1h");
+    await page.getByLabel("Create a watch").check();
+    await expect(ui.field("Delete when empty")).toBeHidden();
+    await ui.field("Watched prefix").fill(prefix);
+    await ui.button("Create stream").click();
+  };
+  await ui.open(cluster, list);
+  await create("all", "");
+  await expect(page.locator(".summary")).toContainText("all streams");
+  await create("inbox", "ev");
+  await expect(page.locator(".summary")).toContainText("prefix ev");
+  await expect(page.locator(".page-head").getByRole("button")).toHaveText(["Search", "Export", "Read link"]);
+  await ui.button("Follow").click();
+  await stream.append(["hello"]);
+  await expect(ui.bodies.last()).toContainText("events");
+
+  await ui.link("Settings").click();
+  await ui.field("Retention").fill("2h");
+  await ui.button("Save changes").click();
+  await expect(page.getByText("Configuration saved.")).toBeVisible();
+  await expect(page.locator(".fields label:visible")).toHaveText(["Retention", "Storage class"]);
+  await ui.go(list);
+  await expect(page.locator("tbody small")).toHaveText(["Watch of all streams", "Watch of prefix ev"]);
+
+  // An older node ignores the field.
+  await page.route("**/v1/streams", (route) => route.continue({ postData: { stream: "plain" } }));
+  await create("plain", "");
+  await expect(ui.alert).toContainText("does not support watches and created a plain stream");
+});
+
 test("search and paging are kept in the URL", async ({ ui, page, cluster, api, stream }) => {
   const names = numbers(100, 153).map((number) => `a+b/${number}`);
   await Promise.all(names.map((name) => api.createStream(stream.basin, name)));
