@@ -97,22 +97,61 @@ export class Cluster {
     }
   }
 
+  /** @param {string} stream */
+  async isClosed(stream) {
+    return (await this.lastRecord(stream))?.headers[0]?.[1] === "close";
+  }
+
   /**
-   * Creates a read link and returns its URL on each endpoint. S2's SDK has no method for this Millrace route.
+   * Creates a read link and returns its URL on each endpoint.
    * @param {string} stream
    * @param {number} seconds
    */
-  readLink(stream, seconds) {
+  async readLink(stream, seconds) {
+    const { path } = await this.#fetch(`streams/${encodeURIComponent(stream)}/read-links`, {
+      expires_in_secs: seconds,
+    });
+    return this.#endpoints.map((endpoint) => endpoint.url + path);
+  }
+
+  /**
+   * @param {string} stream
+   * @param {string} prefix
+   */
+  async createWatch(stream, prefix) {
+    await this.#fetch("streams", { stream, watch: { prefix } }).catch(ignoreExisting);
+    // A server without watches creates a plain stream, and may have done so at an earlier start.
+    const { streams } = await this.#fetch(`streams?${new URLSearchParams({ prefix: stream, limit: "1" })}`);
+    if (streams[0]?.watch?.prefix !== prefix) {
+      throw new Error(`${stream} is not a watch of ${prefix}; delete it, and use a server that supports watches`);
+    }
+  }
+
+  /**
+   * @param {string} watch
+   * @param {Record<string, string>} query
+   * @returns {Promise<import("./public/watch.js").Page>}
+   */
+  watched(watch, query) {
+    return this.#fetch(`streams/${encodeURIComponent(watch)}/watched?${new URLSearchParams(query)}`);
+  }
+
+  /**
+   * For Millrace's own routes and fields, which S2's SDK lacks.
+   * @param {string} path
+   * @param {object} [body]
+   */
+  #fetch(path, body) {
     return this.retry(async ({ url, basin }, { signal }) => {
-      const response = await fetch(`${url}/v1/streams/${encodeURIComponent(stream)}/read-links`, {
-        method: "POST",
+      const response = await fetch(`${url}/v1/${path}`, {
+        method: body ? "POST" : "GET",
         headers: { authorization: `Bearer ${this.#token}`, "s2-basin": basin.name, "content-type": "application/json" },
-        body: JSON.stringify({ expires_in_secs: seconds }),
+        body: JSON.stringify(body),
         signal,
       });
-      if (!response.ok) throw new S2Error({ status: response.status, message: await response.text() });
-      const { path } = await response.json();
-      return this.#endpoints.map((endpoint) => endpoint.url + path);
+      if (response.ok) return response.json();
+      const { code, message = response.statusText } = await response.json().catch(() => ({}));
+      throw new S2Error({ status: response.status, code, message });
     });
   }
 }

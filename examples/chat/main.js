@@ -2,9 +2,10 @@
 import { once } from "node:events";
 import { pathToFileURL } from "node:url";
 import { S2Error } from "@s2-dev/streamstore";
-import { Chats } from "./chats.js";
+import { Chats, PREFIX, WATCH } from "./chats.js";
 import { Cluster } from "./cluster.js";
 import { createChatServer } from "./server.js";
+import { Worker } from "./worker.js";
 
 const { env } = process;
 
@@ -35,9 +36,11 @@ try {
   // Any token works while authentication is off.
   const cluster = new Cluster(endpoints, env.S2_ACCESS_TOKEN || "local", env.CHAT_BASIN || "chat-example");
   await cluster.createBasin();
+  await cluster.createWatch(WATCH, PREFIX);
 
-  const server = createChatServer(new Chats(cluster, generator.default, linkSeconds));
+  const server = createChatServer(new Chats(cluster, linkSeconds));
   await once(server.listen(port, "127.0.0.1"), "listening");
+  new Worker(cluster, generator.default).run(WATCH);
   console.log(`listening http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`);
 } catch (error) {
   console.error(`Failed to start: ${error instanceof Error ? error.message : error}`);

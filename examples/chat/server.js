@@ -11,8 +11,12 @@ const MAX_BODY_BYTES = 65_536;
 const FILES = new Map([
   ["/", { name: "index.html", type: "text/html" }],
   ["/style.css", { name: "style.css", type: "text/css" }],
+  ["/sessions", { name: "sessions.html", type: "text/html" }],
+  ["/common.js", { name: "common.js", type: "text/javascript" }],
   ["/page.js", { name: "page.js", type: "text/javascript" }],
   ["/follow.js", { name: "follow.js", type: "text/javascript" }],
+  ["/sessions.js", { name: "sessions.js", type: "text/javascript" }],
+  ["/watch.js", { name: "watch.js", type: "text/javascript" }],
 ]);
 
 /**
@@ -40,17 +44,23 @@ async function readQuestion(request) {
  * @param {IncomingMessage} request
  */
 async function route(chats, request) {
-  const path = request.url?.split("?")[0] ?? "";
+  const [path = "", query] = request.url?.split("?") ?? [];
   const file = FILES.get(path);
   if (file && request.method === "GET") {
     return { status: 200, type: file.type, body: await readFile(new URL(`public/${file.name}`, import.meta.url)) };
   }
 
   const [, chat, action, answer] =
-    /^\/(chats\/[0-9a-f-]{36})\/(questions|link|([0-9a-f-]{36})\/link)$/.exec(path) ?? [];
-  if (!chat || request.method !== "POST") throw new HttpError(404, "No such page or chat.");
+    /^\/chats\/([0-9a-f-]{36})\/(questions|link|([0-9a-f-]{36})\/link)$/.exec(path) ?? [];
+  const isWatch = path === "/sessions/link" || path === "/sessions/watched";
+  if (!(chat || isWatch) || request.method !== "POST") throw new HttpError(404, "No such page or chat.");
   // Other sites cannot send this type without a CORS preflight, which this server refuses.
   if (request.headers["content-type"]?.split(";")[0] !== "application/json") throw new HttpError(415, "Send JSON.");
+  if (!chat) {
+    // In a real application, check here that the user may see the activity of all chats.
+    if (path === "/sessions/link") return reply(200, await chats.watchLink());
+    return reply(200, await chats.watched(Object.fromEntries(new URLSearchParams(query))));
+  }
   // In a real application, check here that the chat belongs to the signed-in user.
   if (action !== "questions") return reply(200, await chats.link(chat, answer));
   await chats.ask(chat, await readQuestion(request));

@@ -12,12 +12,12 @@ const CLOSE = AppendRecord.string({ headers: [["", "close"]], body: "" });
  * @param {string} stream
  */
 export async function closeAbandoned(cluster, stream) {
-  if ((await cluster.lastRecord(stream))?.headers[0]?.[1] === "close") return;
+  if (await cluster.isClosed(stream)) return;
   const input = AppendInput.create([AppendRecord.string({ body: JSON.stringify({ type: "interrupted" }) }), CLOSE]);
   try {
     await cluster.retry(({ basin }, options) => basin.stream(stream).append(input, options));
   } catch (error) {
-    // An earlier attempt or another request has closed it, or it has expired.
+    // An earlier attempt has closed it, or it has expired.
     if (!(error instanceof S2Error && ["invalid", "stream_not_found"].includes(error.code ?? ""))) throw error;
   }
 }

@@ -1,10 +1,8 @@
+import { find, post, showStatus } from "./common.js";
 import { follow } from "./follow.js";
 
-/** @param {string} selector */
-const find = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
 const main = find("main");
 const log = find("#log");
-const status = find("#status");
 const problem = find("#problem");
 const form = /** @type {HTMLFormElement} */ (find("form"));
 const input = /** @type {HTMLTextAreaElement} */ (find("textarea"));
@@ -12,20 +10,7 @@ const input = /** @type {HTMLTextAreaElement} */ (find("textarea"));
 // The chat's ID in the address is the page's only state. Everything else comes from the streams.
 const chat = new URLSearchParams(location.search).get("chat") || crypto.randomUUID();
 history.replaceState(null, "", `?chat=${encodeURIComponent(chat)}`);
-
-/** @param {string} action */
-async function post(action, body = {}) {
-  const response = await fetch(`/chats/${encodeURIComponent(chat)}/${action}`, {
-    method: "POST",
-    headers: { "content-type": "application/json" },
-    body: JSON.stringify(body),
-  }).catch(() => {
-    throw new Error("The backend is unreachable.");
-  });
-  const result = await response.json();
-  if (!response.ok) throw new Error(result.message);
-  return result;
-}
+const chatPath = `/chats/${encodeURIComponent(chat)}`;
 
 /** @param {"question" | "answer" | "failure"} className */
 function paragraph(className, textContent = "") {
@@ -52,16 +37,12 @@ function stayAtBottom() {
  */
 function showStream(linkAction, show) {
   return follow({
-    getLink: () => post(linkAction),
+    getLink: () => post(`${chatPath}/${linkAction}`),
     onMessages(messages) {
       stayAtBottom();
       messages.forEach(show);
     },
-    onStatus(connected, text) {
-      status.classList.toggle("connected", connected);
-      // Screen readers announce every assignment.
-      if (status.textContent !== text) status.textContent = text;
-    },
+    onStatus: showStatus,
   });
 }
 
@@ -95,7 +76,7 @@ form.addEventListener("submit", async (event) => {
   problem.textContent = "";
   try {
     unconfirmed = input.value;
-    await post("questions", { text: input.value });
+    await post(`${chatPath}/questions`, { text: input.value });
     unconfirmed = undefined;
     input.value = "";
     main.scrollTop = main.scrollHeight;

@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:net";
 import { join } from "node:path";
@@ -59,7 +60,7 @@ export const test = base.extend({
     const model = createServer({ noDelay: true }).listen(0, "127.0.0.1");
     await once(model, "listening");
     const basin = uniqueName("chat");
-    const ops = ["create-basin", "create-stream", "check-tail", "append", "fence", "read"];
+    const ops = ["create-basin", "create-stream", "list-streams", "check-tail", "append", "fence", "read"];
     const { token } = await api.issueToken({ basins: { exact: basin }, streams: { prefix: "chats/" }, ops });
     const defaults = {
       PORT: (await freeAddress()).split(":")[1],
@@ -73,10 +74,26 @@ export const test = base.extend({
     const errors = [];
     page.on("pageerror", (error) => errors.push(error));
 
+    const waiting = [];
+    model.on("connection", (socket) => {
+      if (waiting.length > 0) waiting.shift()(new Answer(socket));
+      else errors.push("the worker started an answer that no test expected");
+    });
+    const id = () => new URL(page.url()).searchParams.get("chat");
+    /** Call it before the question is stored. */
+    const nextAnswer = () => new Promise((resolve) => waiting.push(resolve));
+
     await use({
       backend,
       basin,
-      stream: () => `chats/${new URL(page.url()).searchParams.get("chat")}`,
+      id,
+      nextAnswer,
+      stream: () => `chats/${createHash("sha256").update(id()).digest("hex")}`,
+      /** Asks without a page, and returns the status. */
+      async post(chat) {
+        const request = { method: "POST", body: '{"text": "Why?"}', headers: { "content-type": "application/json" } };
+        return (await fetch(`${backend.url}/chats/${chat}/questions`, request)).status;
+      },
       async open(env) {
         backend.env = { ...defaults, ...env };
         await backend.start();
@@ -85,11 +102,10 @@ export const test = base.extend({
       },
       /** Returns once the answer's first word is on the page. */
       async ask(question = uniqueName("question")) {
-        const connection = once(model, "connection");
-        // The page can see an answer end before the backend has the acknowledgement.
-        await expect.poll(() => submit(page, question)).not.toBe(409);
+        const started = nextAnswer();
+        expect(await submit(page, question)).toBe(202);
         await expect(page.locator(".question").last()).toHaveJSProperty("textContent", question);
-        const answer = new Answer((await connection)[0]);
+        const answer = await started;
         answer.say();
         await answer.expectOn(page);
         return answer;

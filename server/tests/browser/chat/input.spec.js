@@ -46,16 +46,16 @@ test("bad requests are refused, and a refused question stays in its field", asyn
     await expect(page.getByRole("alert")).toContainText(message);
     await expect(page.getByLabel("Question")).toHaveValue(question);
   }
-  for (const { status, body = "{}", type = "application/json", stream = chat.stream() } of [
+  for (const { status, body = "{}", type = "application/json", id = chat.id() } of [
     { status: 400, body: "{" },
     { status: 400, body: "null" },
     { status: 400, body: '{"text": 1}' },
     { status: 413, body: " ".repeat(70_000) },
     { status: 415, type: "text/plain" },
-    { status: 404, stream: "chats/..%2Fother" },
+    { status: 404, id: "..%2Fother" },
   ]) {
     const request = { method: "POST", body, headers: { "content-type": type } };
-    expect((await fetch(`${chat.backend.url}/${stream}/questions`, request)).status).toBe(status);
+    expect((await fetch(`${chat.backend.url}/chats/${id}/questions`, request)).status).toBe(status);
   }
   await answer.finishOn(page);
   await expect(page.locator(".question")).toHaveCount(1);

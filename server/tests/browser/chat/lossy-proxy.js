@@ -13,6 +13,8 @@ export async function startLossyProxy(target) {
     };
     if (lose === "request") return drop();
     const upstream = request(target + url, { method, headers }, (response) => {
+      // A long poll can outlast its client.
+      if (outgoing.destroyed) return response.destroy();
       if (lose === "response" && response.statusCode === 200) return response.resume().on("end", drop);
       pipeline(response, outgoing.writeHead(response.statusCode, response.headers), () => {});
     });

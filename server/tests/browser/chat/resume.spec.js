@@ -33,6 +33,8 @@ test("an answer survives the loss of the node in use", async ({ chat, page, clus
   });
   await answer.finishOn(page);
   await expect(page.getByRole("status")).not.toHaveText(status);
+  // The worker was following its watch on the same node.
+  await (await chat.ask()).finishOn(page);
 });
 
 // This includes the writer's endpoint, the stream's owner and the leader.
@@ -107,19 +109,25 @@ test("the page leaves a connection that has fallen silent @slow", async ({ chat,
   await answer.finishOn(page);
 });
 
-test("an answer whose backend was killed is closed at the next question or reload @slow", async ({ chat, page }) => {
+test("a restarted worker closes a partial answer, and answers a waiting question @slow", async ({
+  chat,
+  page,
+  api,
+}) => {
   await chat.open();
-  const shown = [];
+  const partial = await chat.ask();
   const ended = page.locator(".answer[aria-busy=false], .failure");
-  for (let round = 0; round < 2; round++) {
-    const answer = await chat.ask();
-    await expect(ended).toHaveText(shown);
-    await chat.backend.kill();
-    await chat.backend.start();
-    shown.push(answer.text, /interrupted/);
-  }
+  await chat.backend.kill();
+  await chat.backend.start();
+  await expect(ended).toHaveText([partial.text, /interrupted/]);
+
+  await chat.backend.kill();
+  const question = { type: "question", text: "Anyone there?", answer: crypto.randomUUID() };
+  await api.append(chat.basin, chat.stream(), [JSON.stringify(question)]);
+  const [answer] = await Promise.all([chat.nextAnswer(), chat.backend.start()]);
+  await answer.finishOn(page);
   await page.reload();
-  await expect(ended).toHaveText(shown);
+  await expect(ended).toHaveText([partial.text, /interrupted/, answer.text]);
 });
 
 test("an open page continues after its stream is recreated @slow", async ({ chat, page, standalone }) => {
@@ -127,10 +135,12 @@ test("an open page continues after its stream is recreated @slow", async ({ chat
   await chat.open({ CHAT_ENDPOINTS: cell.url });
   await (await chat.ask()).finishOn(page);
   // By the time that the page returns, the new stream is as long as the old one was.
-  const link = await hold(page, `**/${chat.stream()}/link`, () => cell.api.recreateStream(chat.basin, chat.stream()));
+  const link = await hold(page, `**/${chat.id()}/link`, () => cell.api.recreateStream(chat.basin, chat.stream()));
   const question = { type: "question", text: "From another tab", answer: crypto.randomUUID() };
+  const started = chat.nextAnswer();
   await cell.api.append(chat.basin, chat.stream(), [JSON.stringify(question)]);
   await link.continue();
   await expect(page.locator(".question")).toHaveText([/^question/, question.text]);
+  await (await started).finishOn(page);
   await (await chat.ask()).finishOn(page);
 });
