@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lints every tracked file that is not listed in .config/lint-exclusions.txt. `make check` runs it.
 #
-#   Python                   ruff check and ruff format --check; mypy --strict, except on tests outside server/tests/power
+#   Python                   ruff check and ruff format --check; mypy --strict, except on tests outside power/ and watch-kills/
 #   shell                    ShellCheck
 #   TypeScript, JavaScript   Biome; tsc --strict, except on tests (dev/tsconfig.json for browsers, dev/tsconfig.node.json)
 #   CSS                      Biome
@@ -35,7 +35,7 @@ install_tools() {
 
 is_test() {
   case /$1 in
-    /server/tests/power/*) return 1 ;;
+    /server/tests/power/* | /server/tests/clients/watch-kills/*) return 1 ;;
     */tests/* | */conftest.py | *_test.py | *.test.* | *.spec.*) return 0 ;;
   esac
   [[ ${1##*/} = test_*.py ]]

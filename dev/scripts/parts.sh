@@ -5,7 +5,7 @@
 #
 #   PROGRAM   test this `millrace` instead of building one, in the parts that start it as a process
 #   ARM_PROGRAM   the same for the ARM64 build in `arm`
-#   ROUNDS    kills of `crash`, `bucket`, `stores` and `durable-*`; rounds of `jepsen` and `upgrade`; random cuts of `power`
+#   ROUNDS    kills of `crash`, `bucket`, `stores`, `watch-kills` and `durable-*`; rounds of `jepsen` and `upgrade`; random cuts of `power`
 #   SEEDS     A..B for `sim`, instead of the saved runs
 #   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
 #   ROLLS     how often `upgrade` switches all nodes back and forth
@@ -242,6 +242,11 @@ part_durable-kills() { ## The same as durable-streams, with ten kills per respon
   need_namespace
   use_checks
   FULL=1 ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
+}
+
+part_watch-kills() { ## Two workers follow a watch of 100,000 streams while they and the nodes are killed; --streams N sets the size
+  use_server
+  dev/scripts/clients.sh "$MILLRACE_BIN" watch-kills ${ROUNDS:+--kills "$ROUNDS"} "$@"
 }
 
 part_copy() { ## `millrace copy` from `s2 lite` under writes and kills

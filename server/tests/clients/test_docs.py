@@ -308,6 +308,8 @@ class DocsTest(unittest.TestCase):
         # The page leaves out what comes before a file's first function.
         tested = [file.read_text().partition("\n\n\n")[2] for file in (ROOT / "examples/recipes").glob("*.py")]
         self.assertCountEqual([block.code for block in blocks(page) if block.language == "python"], tested)
+        [typescript] = [block.code for block in blocks(page) if block.language == "ts"]
+        self.assertEqual(typescript, (ROOT / "examples/recipes/watch.mts").read_text().split("\n\n", 2)[2])
 
     def test_rust_pages_show_the_compiled_examples(self) -> None:
         for page, example in [

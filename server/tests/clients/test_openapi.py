@@ -112,6 +112,7 @@ class NodeTest(unittest.TestCase):
     def test_every_operation_answers_as_described(self) -> None:
         self.basins_and_streams()
         self.records()
+        self.watches()
         self.imports()
         self.tokens()
         self.usage_and_monitoring()
@@ -156,6 +157,12 @@ class NodeTest(unittest.TestCase):
         self.call("read", 204, accept="text/event-stream", seq_num=0, count=2, last_event_id=last_id)
         self.call("createReadLink", 201, {"expires_in_secs": 60})
         self.assertTrue(any("summary" in stream for stream in self.call("listStreams", summary=True)["streams"]))
+
+    def watches(self) -> None:
+        watch = {"prefix": "logs/", "strip_prefix": "logs/"}
+        self.assertEqual(self.call("createStream", 201, {"stream": "inbox", "watch": watch})["watch"], watch)
+        page = self.call("listWatched", stream="inbox", prefix="e", start_after="e", limit=1)
+        self.assertEqual([(state["stream"], state["tail"]) for state in page["streams"]], [("eu", 2)])
 
     def imports(self) -> None:
         # A fork with an expiry fills the nested objects of an export.

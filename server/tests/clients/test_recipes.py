@@ -20,7 +20,6 @@ sys.path.append(str(Path(__file__).resolve().parents[3] / "examples/recipes"))
 from consumer import consume
 from producer import produce
 from snapshot import compact, load
-from workers import work
 
 HANG_SECONDS = 60
 CLOSE = Record(body=b"", headers=[(b"", b"close")])
@@ -31,25 +30,23 @@ def connect() -> S2:
     return S2(os.environ["MILLRACE_TOKEN"], endpoints=Endpoints(os.environ["MILLRACE_URL"], os.environ["MILLRACE_URL"]))
 
 
-def save(db, record) -> None:
+def save(db, record, fatal_body: str = "") -> None:
     db.execute("INSERT INTO results VALUES (?, ?)", [record.body, os.getpid()])
+    if fatal_body and record.body.decode() == fatal_body:
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 async def append(stream, *records) -> None:
     await stream.append(AppendInput([Record(body=each) if isinstance(each, bytes) else each for each in records]))
 
 
-async def run_worker(basin: str, database: str, index: str, count: str, fatal_body: str) -> None:
-    def handle(db, record) -> None:
-        save(db, record)
-        if record.body.decode() == fatal_body:
-            os.kill(os.getpid(), signal.SIGKILL)
-
+async def run_consumer(basin: str, database: str, fatal_body: str) -> None:
     async with connect() as s2, asyncio.timeout(HANG_SECONDS):
-        await work(s2.basin(basin), sqlite3.connect(database, HANG_SECONDS), handle, int(index), int(count))
+        db = sqlite3.connect(database, HANG_SECONDS)
+        await consume(s2.basin(basin).stream("events"), db, lambda db, record: save(db, record, fatal_body))
 
 
-class RecipesTest(unittest.IsolatedAsyncioTestCase):
+class RecipeCase(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         asyncio.get_running_loop().set_debug(False)
         asyncio.get_running_loop().slow_callback_duration = HANG_SECONDS
@@ -62,9 +59,8 @@ class RecipesTest(unittest.IsolatedAsyncioTestCase):
         self.db = self.enterContext(closing(sqlite3.connect(self.database, HANG_SECONDS)))
         self.db.execute("CREATE TABLE results (body BLOB, pid INTEGER)")
 
-    async def worker(self, index: int, count: int, fatal_body: str = ""):
-        arguments = [__file__, self.basin.name, self.database, str(index), str(count), fatal_body]
-        child = await asyncio.create_subprocess_exec(sys.executable, *arguments)
+    async def child(self, file: str, *arguments: str) -> asyncio.subprocess.Process:
+        child = await asyncio.create_subprocess_exec(sys.executable, file, self.basin.name, self.database, *arguments)
         self.addAsyncCleanup(child.wait)
         self.addCleanup(lambda: child.returncode is None and child.kill())
         return child
@@ -75,6 +71,8 @@ class RecipesTest(unittest.IsolatedAsyncioTestCase):
                 await asyncio.sleep(0.02)
         return [body for (body,) in rows]
 
+
+class RecipesTest(RecipeCase):
     async def test_producer_resumes_and_refuses_to_repeat_a_late_batch(self) -> None:
         def failing_source():
             yield from EVENTS[:1200]
@@ -103,7 +101,7 @@ class RecipesTest(unittest.IsolatedAsyncioTestCase):
     async def test_consumer_killed_within_a_batch_applies_each_record_once(self) -> None:
         await produce(self.stream, EVENTS)
         await append(self.stream, CLOSE)
-        child = await self.worker(0, 1, fatal_body="1500")
+        child = await self.child(__file__, "1500")
         self.assertEqual(await child.wait(), -signal.SIGKILL)
         self.assertIn(len(await self.results()), range(1, 1501))
         for _ in range(2):
@@ -122,33 +120,6 @@ class RecipesTest(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(RuntimeError, "records are gone"):
             await consume(self.stream, self.db, save)
         self.assertEqual(await self.results(), [])
-
-    async def test_workers_divide_streams_find_new_ones_and_survive_a_crash(self) -> None:
-        async def write(names: str, number: int) -> None:
-            for name in names:
-                await append(self.basin.stream(name), f"{name}{number}".encode())
-
-        await write("abde", 0)
-        even, odd = await self.worker(0, 2), await self.worker(1, 2, fatal_body="a1")
-        await self.results(4)
-        owners = {b"a0": odd.pid, b"b0": odd.pid, b"d0": even.pid, b"e0": even.pid}
-        self.assertEqual(dict(self.db.execute("SELECT * FROM results")), owners)
-        await write("abdef", 1)
-        self.assertEqual(await odd.wait(), -signal.SIGKILL)
-        await self.worker(1, 2)
-        by_stream = sorted(await self.results(9), key=lambda body: body[0])
-        self.assertEqual(by_stream, b"a0 a1 b0 b1 d0 d1 e0 e1 f1".split())
-
-    async def test_worker_stops_when_one_of_its_busy_streams_fails(self) -> None:
-        def handle(_db, record) -> None:
-            if (record.body, record.seq_num) == (b"a", 1500):
-                raise ValueError
-
-        for name in "abcd" * 6:
-            await append(self.basin.stream(name), *[name.encode()] * 1000)
-        worker = asyncio.create_task(work(self.basin, self.db, handle, 0, 1))
-        await asyncio.wait([worker], timeout=HANG_SECONDS)
-        self.assertIsInstance(worker.exception(), ValueError)
 
     async def test_snapshot_replaces_history_unless_it_is_stale(self) -> None:
         self.assertEqual(await load(self.stream), (0, 0))
@@ -175,4 +146,4 @@ class RecipesTest(unittest.IsolatedAsyncioTestCase):
 
 
 if __name__ == "__main__":
-    asyncio.run(run_worker(*sys.argv[1:]))
+    asyncio.run(run_consumer(*sys.argv[1:]))
