@@ -61,7 +61,6 @@ pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
     }
     for watch in invalidated {
         advance_epoch(txn, watch, 1, index)?;
-        edit_outbox(txn, watch, index, |outbox| outbox.valid_from = index)?;
     }
     let mut events = Vec::from_iter(events);
     // If the entry is too large, the busiest watches overflow.
@@ -114,7 +113,10 @@ pub fn advance_epoch(txn: &mut Txn<'_>, id: StreamId, step: u64, index: u64) -> 
 }
 
 pub fn announce_epoch(txn: &mut Txn<'_>, watch: StreamId, index: u64) -> Result<(), StoreError> {
-    edit_outbox(txn, watch, index, |outbox| outbox.has_new_epoch = true)
+    edit_outbox(txn, watch, index, |outbox| {
+        outbox.has_new_epoch = true;
+        outbox.valid_from = outbox.valid_from.max(index);
+    })
 }
 
 pub fn forget(txn: &mut Txn<'_>, c: &ForgetEvents) -> Outcome<Response> {

@@ -189,6 +189,6 @@ pub struct Outbox {
     pub has_new_epoch: bool,
     /// An overflow is the reason for that.
     pub has_overflowed: bool,
-    /// Rows of earlier log entries may contradict the current state, and are forgotten without being appended.
+    /// The log index of the new epoch. Earlier rows are not appended, because the events that correct them may be lost.
     pub valid_from: u64,
 }

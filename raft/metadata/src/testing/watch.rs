@@ -69,7 +69,7 @@ pub fn check(state: &dyn Read) {
     for watch in view.outboxes(None, usize::MAX).unwrap() {
         let page = view.outbox_page(watch, usize::MAX).unwrap().unwrap();
         let bytes: u64 = page.events.iter().map(Event::bytes).sum();
-        assert!(bytes == page.outbox.bytes || page.outbox.valid_from > 0);
+        assert!(bytes == page.outbox.bytes || page.outbox.valid_from > page.outbox.after.index);
         reachable += page.outbox.bytes;
     }
     let rows = all_behind::<OutboxRows>(state, OutboxRows::PREFIX);

@@ -93,7 +93,7 @@ fn an_overflow_survives_a_proposal_to_forget_that_is_in_flight() {
     model.ok(create_stream("s3", 3));
     model.ok(create_stream("s4", 4));
     let in_flight = page(&model, 10).unwrap();
-    assert!(in_flight.outbox.has_overflowed);
+    assert!(in_flight.outbox.has_overflowed && in_flight.events.is_empty());
     model.ok(create_stream("s5", 5));
     model.ok(in_flight.forget.clone());
     assert_eq!(drain(&mut model), ["epoch 2"]);
@@ -117,7 +117,7 @@ fn an_outbox_gets_an_eighth_of_what_the_others_leave() {
         }
         let page = page(&model, 1000).unwrap();
         assert_eq!(
-            (page.events.len(), page.outbox.has_overflowed),
+            (page.outbox.bytes / 512, page.outbox.has_overflowed),
             (queued, queued < 200)
         );
     }

@@ -21,8 +21,14 @@ async fn durable(
     headers: &[(&str, &str)],
     body: &'static str,
 ) -> Reply {
+    let url = format!(
+        "{}/b/{}/v1/stream/{name}",
+        api.base.trim_end_matches("/v1"),
+        api.basin
+    );
     let request = api
-        .request(method, &format!("/stream/{name}"))
+        .client
+        .request(method, url)
         .header("content-type", "application/json");
     Reply::of(
         headers

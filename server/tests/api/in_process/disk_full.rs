@@ -20,7 +20,7 @@ use millrace_server_service::context::RequestContext;
 use tokio::time::sleep;
 
 use super::durable;
-use crate::cell::{Running, basin, env, eventually, stream, with_files};
+use crate::cell::{Running, env, eventually, stream, with_files};
 
 const MIB: u64 = 1 << 20;
 const VOLUME_BYTES: u64 = 80 * MIB;
@@ -260,7 +260,7 @@ async fn watches_delay_no_deletion_and_then_catch_up_or_change_their_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let volume = Volume::at(dir.path());
     let node = volume.start(Duration::from_millis(100)).await;
-    let (names, basin) = (["a", "b", "c"].map(stream), basin());
+    let (names, basin) = (["a", "b", "c"].map(stream), node.basin.clone());
     for name in &names {
         node.create(name).await.unwrap();
     }
@@ -293,7 +293,7 @@ async fn watches_delay_no_deletion_and_then_catch_up_or_change_their_epoch() {
         node.metric("millrace_watch_outbox_bytes").await == Some(0)
     })
     .await;
-    for (name, expected) in [("large", (1, 3)), ("small", (2, 1))] {
+    for (name, expected) in [("large", (1, 3)), ("small", (2, 0))] {
         let mut bodies = node.all_bodies(&stream(name)).await;
         bodies.dedup();
         let deletions = bodies
