@@ -106,6 +106,8 @@ impl Clients {
         let basins = self.basins(BASIN)?;
         self.form(&basins).await?;
         self.phase.send_replace(Phase::Working);
+        let watches = self.world.watches.as_ref();
+        let watches = watches.map(|it| (it, it.start(&basins, &self.world)));
         let (stop, stopped) = watch::channel(false);
         let pulse = Pulse::default();
         let setting = Setting {
@@ -181,6 +183,9 @@ impl Clients {
         }
         if let Some(brief) = brief {
             brief.finish(self.world.recovery.has_begun()).await?;
+        }
+        if let Some((watches, _clients)) = watches {
+            watches.check(&basins[0], None, &self.world).await?;
         }
         match &self.left {
             Some(left) => self.sweep(left).await,

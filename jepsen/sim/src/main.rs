@@ -41,6 +41,7 @@ mod tenants;
 mod tight;
 mod trace;
 mod twice;
+mod watches;
 mod zones;
 
 use std::io::Write;
@@ -240,6 +241,10 @@ struct RunArgs {
     #[arg(long)]
     lifetimes: Option<bool>,
 
+    /// Whether watches cover the workload's streams [default: drawn from the seed, unless the faults or a series are given]
+    #[arg(long)]
+    watches: Option<bool>,
+
     /// Whether nodes have tiny limits: one or two chunks in flight, little room for appends, and other timeouts
     /// [default: drawn from the seed, unless the faults are given]
     #[arg(long)]
@@ -367,6 +372,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         haste: args.haste,
         tenants: args.tenants,
         lifetimes: args.lifetimes,
+        watches: args.watches,
         tight: args.tight,
         backups: args.backups,
         layout: args.layout,
@@ -487,6 +493,9 @@ impl RunArgs {
         }
         if let Some(lifetimes) = self.lifetimes {
             add("--lifetimes", lifetimes.to_string());
+        }
+        if let Some(watches) = self.watches {
+            add("--watches", watches.to_string());
         }
         if let Some(tight) = self.tight {
             add("--tight", tight.to_string());

@@ -23,6 +23,7 @@ use crate::cluster::{SimNode, members};
 use crate::events::Moment;
 use crate::faults::Kind;
 use crate::standalone;
+use crate::watches::WRITE_ONCE;
 
 /// Basins, and streams of each, that are looked at.
 const LOOKED_AT_MAX: usize = 100;
@@ -126,12 +127,14 @@ fn in_use(view: &View<'_>) -> Result<Vec<ChannelId>, StoreError> {
     Ok(open.into_iter().map(|(_, channel)| channel).collect())
 }
 
-/// Open streams, and their channels.
+/// Open streams, and their channels. Write-once streams are left out, or few faults and moves would hit a busy one.
 pub fn open_streams(view: &View<'_>) -> Result<Vec<(StreamId, ChannelId)>, StoreError> {
     let mut streams = Vec::new();
     for basin in view.list_basins("", "", LOOKED_AT_MAX)?.items {
         for entry in view.list_streams(basin.id, "", "", LOOKED_AT_MAX)?.items {
-            let stream = view.stream_by_id(entry.id)?;
+            let stream = view
+                .stream_by_id(entry.id)?
+                .filter(|it| !it.name.starts_with(WRITE_ONCE));
             streams.extend(stream.and_then(|stream| Some((stream.id, stream.open?.channel))));
         }
     }

@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
 use millrace_api::durable::Tags;
 use millrace_api::name::BasinName;
-use millrace_client::{Batch, Command, Error, FencingToken, ReadOptions, SequencedRecord, Stream};
+use millrace_client::{Basin, Batch, Command, Error, FencingToken, ReadOptions, SequencedRecord, Stream};
 use millrace_jepsen::history::record_hash;
 use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
@@ -163,10 +163,20 @@ impl Cell {
             if manifest.version.has(Feature::RenewedTags) {
                 must_refuse_lost_offsets(&meta)?;
             }
+            let watches = self
+                .world
+                .watches
+                .as_ref()
+                .map(|it| it.restored(&meta))
+                .transpose()?;
             self.use_streams(oracle, during).await?;
             must_be_indexed(&meta).await?;
             let again = backups.create(TARGET_URL).await;
             let again = again.context("the restored node takes no backup")?;
+            // The backup has flushed the appends, so their events are due.
+            if let Some(watches) = watches {
+                watches.check(&self.basin()?, Some(&meta), &self.world).await?;
+            }
             let archive = Archive::new(Arc::new(self.target.of(NODE)), &self.env);
             let verified = must_verify(&archive, &again.manifest).await;
             verified.context("the backup of the restored node")
@@ -179,13 +189,17 @@ impl Cell {
     }
 
     async fn use_streams(&self, oracle: &Oracle, during: &Range<Duration>) -> anyhow::Result<()> {
-        let token = self.has_tenants.then_some(tenants::ROOT);
-        let basin = clients::client(&self.world.wires, HOST, token, SERVES_WITHIN, NODE)?.basin(BASIN)?;
+        let basin = self.basin()?;
         let streams = oracle.names().into_iter().map(async |name| {
             let used = use_stream(&basin.stream(&name)?, oracle, during).await;
             used.with_context(|| format!("stream {name}"))
         });
         try_join_all(streams).await.map(drop)
+    }
+
+    fn basin(&self) -> Result<Basin, Error> {
+        let token = self.has_tenants.then_some(tenants::ROOT);
+        clients::client(&self.world.wires, HOST, token, SERVES_WITHIN, NODE)?.basin(BASIN)
     }
 
     fn config(&self) -> anyhow::Result<NodeConfig> {

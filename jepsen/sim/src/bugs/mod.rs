@@ -315,6 +315,7 @@ fn judge(finding: &str) -> &'static str {
     match () {
         () if finding.starts_with("backup:") => "backups",
         () if finding.starts_with("expiry:") => "expiry",
+        () if finding.starts_with("watches:") => "watches",
         () if finding.starts_with("recover:") => "recovery",
         () if has("not linearizable") => "history",
         () if has("lost:") || has("duplicate:") || has("torn:") || has("should not be there") => "records",

@@ -197,9 +197,10 @@ pub(super) fn place(bug: Bug) -> Setup {
             ("plain", Series("slow-commit"))
         }
         Bug::NameReusedEarly | Bug::ForkSkipsTrimmed => ("durable", Series("behind")),
-        Bug::OutboxForgottenEarly | Bug::EventWhileUndecided | Bug::OverflowKeepsEpoch => {
-            ("plain", Series("speculation"))
-        }
+        // The leader dies while its events wait for the store.
+        Bug::OutboxForgottenEarly => ("plain", Rounds("store-down:1:1-2.5,crash-all:1:2.4-2.8", 5.0)),
+        Bug::EventWhileUndecided => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
+        Bug::OverflowKeepsEpoch => ("plain", Drawn("crash")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing
@@ -293,6 +294,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             _ if is_of_a_recovery_after_moves(bug) => " --recover true --elastic true",
             Some("backup" | "prune" | "restore") => " --backups true",
             Some("recovery" | "fence") => " --recover true",
+            Some("outbox" | "event" | "overflow") => " --watches true",
             _ => "",
         },
         pause_ms: match bug {

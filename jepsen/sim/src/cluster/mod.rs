@@ -39,6 +39,7 @@ use crate::standalone::{Balancer, Standalone};
 use crate::store::{Request, Store, StoresOf};
 use crate::tight::Tight;
 use crate::trace::{self, Trace};
+use crate::watches::Watches;
 use crate::zones::Zones;
 
 /// Where clients reach a node.
@@ -67,6 +68,7 @@ pub struct World {
     pub recovery: Recovery,
     /// What the nodes of a cluster apply.
     pub events: Events,
+    pub watches: Option<Rc<Watches>>,
 }
 
 impl World {

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use millrace_api::id::{ChannelId, StreamId};
-use millrace_metadata::command::{CloseChannel, Command, ReopenChannel};
+use millrace_metadata::command::{CloseChannel, Command, CreateWatch, ReopenChannel};
 use millrace_raft::group::Meta;
 use millrace_server_channel::peer::channels::Channels;
 use rand::rngs::SmallRng;
@@ -36,6 +36,8 @@ pub enum Errand {
     Retire(u64),
     /// These are proposed once more. That cannot be told from a copy that the network has kept for long.
     Echo(Vec<Command>),
+    /// Clients cannot set a watch's options for tests.
+    CreateWatch(Box<CreateWatch>),
 }
 
 #[derive(Default)]
@@ -84,6 +86,7 @@ impl Operator<'_> {
         let done = match errand {
             Errand::Tour(seed, until) => self.tour(SmallRng::seed_from_u64(seed), until).await,
             Errand::Retire(seed) => self.retire(SmallRng::seed_from_u64(seed)).await,
+            Errand::CreateWatch(command) => self.meta.propose(*command).await.map(drop).map_err(Into::into),
             Errand::Echo(commands) => {
                 join_all(commands.into_iter().map(|command| self.echo(command))).await;
                 Ok(())

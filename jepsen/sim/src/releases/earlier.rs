@@ -42,7 +42,7 @@ const ROWS: [(&str, &str); 16] = [
 ];
 
 /// The rows of the family `system`, by the start of their keys. A release knows those whose message it has.
-const SYSTEM_ROWS: [(&[u8], &str); 23] = [
+const SYSTEM_ROWS: [(&[u8], &str); 28] = [
     (b"applied", "Applied"),
     (b"cell", "Cell"),
     (b"version", "Version"),
@@ -66,6 +66,11 @@ const SYSTEM_ROWS: [(&[u8], &str); 23] = [
     (b"stream_index/s", "StreamSummary"),
     (b"stream_index/b", "BasinBytes"),
     (b"stream_index/", "StreamIndexEntry"),
+    (b"watch_totals", "WatchTotals"),
+    (b"watch/l", "WatchPrefixLengths"),
+    (b"watch/p", "WatchPrefix"),
+    (b"watch/o", "Outbox"),
+    (b"watch/r", "OutboxRow"),
 ];
 
 pub struct Earlier {

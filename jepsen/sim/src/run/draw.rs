@@ -20,7 +20,7 @@ use crate::lifetimes::Lifetimes;
 use crate::recovery::{self, Disaster};
 use crate::standalone::Standalone;
 use crate::tight::Tight;
-use crate::{releases, tenants};
+use crate::{releases, tenants, watches};
 
 /// What is drawn about zones depends on the seed with this.
 const ZONES_SEED: u64 = 0x5a4f_4e45;
@@ -56,6 +56,7 @@ pub struct Drawn {
     pub churns: bool,
     /// Whether there are machines for workers and caches.
     pub has_guests: bool,
+    pub has_watches: bool,
     pub disaster: Option<Disaster>,
     /// Goes on to draw the faults.
     pub of_faults: SmallRng,
@@ -105,9 +106,10 @@ impl Run {
             && !self.lacks_a_store()
             && self.elastic != Some(true)
             && chosen != Some(Workload::Durable);
-        let stays_at_2 = self
-            .cluster_version
-            .map_or(hands_over && is_half && may_be_older, |version| version == 2);
+        let stays_at_2 = self.cluster_version.map_or(
+            hands_over && is_half && may_be_older && self.watches != Some(true),
+            |version| version == 2,
+        );
         let may_draw_series = is_cluster && draws_faults && self.series.is_none() && !hands_over;
         let is_elastic = may_draw_series && !stays_at_2 && is_third && self.elastic != Some(false);
         let series = hands_over.then_some(handover).or(self.series);
@@ -275,6 +277,7 @@ impl Run {
             backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),
             elastic,
         };
+        let draws_watches = draws_faults && self.series.is_none() && !stays_at_2 && watches::draw(self.seed);
         Ok(Drawn {
             workload,
             class,
@@ -284,6 +287,7 @@ impl Run {
             series,
             churns,
             has_guests,
+            has_watches: self.watches.unwrap_or(draws_watches),
             disaster,
             of_faults: drawn,
             of_zones,
@@ -335,7 +339,13 @@ impl Run {
 
     /// Whether no option asks for a particular kind of run.
     fn is_ordinary(&self) -> bool {
-        let wishes = [self.tenants, self.lifetimes, self.backups, self.elastic];
+        let wishes = [
+            self.tenants,
+            self.lifetimes,
+            self.backups,
+            self.elastic,
+            self.watches,
+        ];
         !wishes.contains(&Some(true))
             && self.tight.is_none()
             && self.layout.is_none()

@@ -42,6 +42,7 @@ use crate::store::Store;
 use crate::tenants::usage::Appends;
 use crate::tenants::{Door, Tenants};
 use crate::trace::{self, Trace};
+use crate::watches::Watches;
 use crate::zones::Zones;
 
 /// Messages that one connection may have on their way.
@@ -86,6 +87,8 @@ pub struct Run {
     pub tenants: Option<bool>,
     /// See [`lifetimes`](crate::lifetimes). `None`: drawn, if the faults are.
     pub lifetimes: Option<bool>,
+    /// See [`watches`](crate::watches). `None`: drawn, if the faults and the series are.
+    pub watches: Option<bool>,
     /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
     pub tight: Option<bool>,
     /// Whether backups are taken. `None`: drawn, if the faults are.
@@ -143,6 +146,7 @@ impl Run {
             series,
             churns,
             has_guests,
+            has_watches,
             mut disaster,
             mut of_faults,
             mut of_zones,
@@ -193,6 +197,7 @@ impl Run {
             balancer: Balancer::default(),
             recovery: Recovery::default(),
             events: Events::new(findings.clone()),
+            watches: has_watches.then(|| Rc::new(Watches::new(self.seed, shape.flush_interval))),
         };
         let members = self.nodes as usize;
         let mut nodes = (1..=self.nodes)
@@ -352,6 +357,7 @@ impl Run {
                     if disaster.step(&events, &mut sim, members, &world) {
                         invariants.begin_anew();
                         world.events.begin_anew();
+                        world.watches.iter().for_each(|it| it.begin_anew());
                     }
                 }
                 if let Some(builds) = &mut builds {
@@ -384,6 +390,11 @@ impl Run {
                     Some(node.machine.now_ms())
                 };
                 invariants.check(&serving, clock, trace, findings);
+                if let Some((watches, faults)) = world.watches.as_ref().zip(faults.as_ref())
+                    && let Err(wrong) = watches.step(now, faults.are_over(now), &serving, &nodes)
+                {
+                    findings.add(format!("watches: {wrong}"));
+                }
                 let served = nodes.iter().filter_map(|node| Some((node.number, node.owned()?)));
                 invariants.check_owners(&serving, &served.collect(), findings);
                 if is_done {

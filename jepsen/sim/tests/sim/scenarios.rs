@@ -283,3 +283,15 @@ fn a_process_that_wakes_after_its_successor_has_cleaned_up_ends_as_superseded() 
     assert_eq!(count(&trace, " slots, "), 1, "{}", tail(&trace));
     assert_eq!(count(&trace, " slots, 0 deleted"), 0, "nothing was cleaned up");
 }
+
+/// With this workload and seed, the flush interval is a minute.
+#[test]
+#[ignore = "slow"]
+fn a_watch_reports_appends_without_a_flush() {
+    let args = ["--class", "standard", "--haste", "false", "--watches", "true"];
+    let trace = trace_with(&args, 1, "mixed", "move:owner:5-5.1");
+    for streams in ["write-once/", "mixed-"] {
+        let events = count(&trace, &format!("reported before its first flush: {streams}"));
+        assert!(events >= 4, "{events} prompt events for {streams}");
+    }
+}
