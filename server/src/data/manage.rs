@@ -104,7 +104,7 @@ pub async fn close(args: CloseArgs) -> Result<()> {
         Err(error) if is_closed(&error) => {}
         Err(error) if error.has_code(ErrorCode::Invalid) => {
             return Err(Exit::Other.because(format!(
-                "this server cannot close streams: {}",
+                "the server cannot close this stream: {}",
                 Failure::from(error)
             )));
         }

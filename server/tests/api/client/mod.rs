@@ -8,6 +8,7 @@ mod little_memory;
 mod many;
 mod options;
 mod proxy;
+mod watch;
 
 use millrace_client::{BasinConfig, Client, Stream, StreamConfig};
 use millrace_server_node::node::Ended;

@@ -138,7 +138,8 @@ impl Declaration {
                     );
                     continue;
                 }
-                converged.count(done.map_err(|cause| refused(&name, cause))?.outcome);
+                let path = format!("{}/{name}", basin.name);
+                converged.count(done.map_err(|cause| refused(&path, cause))?.outcome);
             }
         }
         Ok(converged)
