@@ -67,7 +67,7 @@ async fn create(server: &Server, name: &str, prefix: &str) -> Ran {
         prefix,
         "--if-not-exists",
     ];
-    run(millrace(&args).args(["--endpoint", server.url()])).await
+    run(millrace(&args).args(["--url", server.url()])).await
 }
 
 #[tokio::test]
