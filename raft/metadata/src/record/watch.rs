@@ -95,7 +95,7 @@ impl Event {
 pub struct Identity {
     name: StreamName,
     pub tag: u64,
-    offset_tags: Tags,
+    pub(crate) offset_tags: Tags,
 }
 
 impl Identity {
@@ -124,10 +124,16 @@ impl StreamRecord {
                 .map_or(settings.tags.own, |it| it.tag),
             Some(_) => Tags::of(self.id).own,
         };
+        // A channel keeps this for each active stream. Of a fork's many tags, only those from its end on can occur.
+        let end = self.fencing.closed_at.unwrap_or(self.tail.seq_num);
+        let mut offset_tags = settings.tags.clone();
+        offset_tags.inherited.retain(|it| it.through >= end);
+        offset_tags.inherited.dedup_by_key(|it| it.through);
+        offset_tags.inherited.shrink_to_fit();
         Identity {
             name: self.name.clone(),
             tag,
-            offset_tags: settings.tags.clone(),
+            offset_tags,
         }
     }
 

@@ -231,3 +231,30 @@ fn a_long_prefix_shows_only_its_own_streams() {
         .map(|it| it.stream.to_string());
     assert_eq!(Vec::from_iter(shown), [format!("{start}a1")]);
 }
+
+#[test]
+fn an_identity_keeps_only_the_offset_tags_that_events_can_have() {
+    let mut stream = watched(None).by_id(1);
+    let first = stream.durable_settings().tags.clone();
+    let tags = (0..1000).fold(first, |tags, at: u64| tags.after_loss(at.min(500), at.into()));
+    stream.tags = Some(Box::new(tags.clone()));
+    for (tail, closed_at) in [(500, None), (501, Some(500))] {
+        (stream.tail.seq_num, stream.fencing.closed_at) = (tail, closed_at);
+        let identity = stream.identity();
+        assert_eq!(identity.offset_tags.inherited.len(), 1);
+        for tail in [tail, tail + 1] {
+            let expected = tags.offset(closed_at.unwrap_or(tail)).tag;
+            assert_eq!(identity.event(tail, closed_at, false).offset_tag, expected);
+        }
+    }
+}
+
+#[test]
+fn a_new_watch_contains_at_most_ten_thousand_prefixes() {
+    let mut model = Model::with_channel();
+    for id in 10_000..20_000 {
+        model.ok(create(id, &format!("a{id}")));
+    }
+    model.ok(create(1, "a"));
+    assert_eq!(model.code(create(2, "")), "quota_exhausted");
+}

@@ -811,3 +811,17 @@ fn data_under_random_nonces_of_96_bits_ends_at_a_number_and_commands_do_not() {
     let mut fence = channel.append(input(vec![command("fence", b"mine")]));
     assert!(waits(&mut fence));
 }
+
+#[test]
+fn a_read_keeps_a_stream_active_but_a_request_for_its_state_does_not() {
+    for (seq_num, is_idle) in [(0, false), (SeqNum::MAX, true)] {
+        let mut channel = Channel::new();
+        let opened = channel.now;
+        channel.now += Duration::from_secs(1);
+        drop(channel.read(Seek::SeqNum(seq_num), false));
+        assert_eq!(
+            channel.state.deactivate(STREAM, opened, channel.now).is_some(),
+            is_idle
+        );
+    }
+}
