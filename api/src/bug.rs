@@ -413,6 +413,18 @@ bugs! {
     EventWhileUndecided => "event-while-undecided",
     /// An outbox that drops a change gives its watch a new epoch.
     OverflowKeepsEpoch => "overflow-keeps-epoch",
+    /// An account frees a basin's name only when its cluster has purged the basin.
+    NameFreedWhileDeleting => "name-freed-while-deleting",
+    /// Mirroring the directory of basins changes no basin.
+    MirrorDropsBasin => "mirror-drops-basin",
+    /// A full copy of the account removes the tokens that the home no longer has.
+    CopyKeepsTokens => "copy-keeps-tokens",
+    /// A member asks the home before it refuses an unknown token.
+    HomeUnasked => "home-unasked",
+    /// No member of an account has an older cluster version than the home.
+    OlderMemberJoins => "older-member-joins",
+    /// A restored cluster is detached from its account.
+    RestoreStaysJoined => "restore-stays-joined",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

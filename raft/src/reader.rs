@@ -12,6 +12,7 @@ use millrace_api::position::{SeqNum, Timestamp};
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::*;
+use millrace_metadata::record::account::{Account, DirectoryEntry, LocalRevocation, Unreported};
 use millrace_metadata::record::watch::WatchTotals;
 use millrace_metadata::record::{Security, Uptime};
 use millrace_metadata::version::Version;
@@ -139,6 +140,18 @@ impl StateReader {
         self.db.lookups().read_stream(&basin.name, read)
     }
 
+    /// [`View::account`], read again only after a change.
+    pub fn account(&self) -> Result<Option<Arc<Account>>, StoreError> {
+        self.db.lookups().account(|| View::new(&*self.db).account())
+    }
+
+    /// [`View::owns_basin`], which is cached while it is true.
+    pub fn owns_basin(&self, name: &BasinName) -> Result<bool, StoreError> {
+        self.db
+            .lookups()
+            .owns_basin(name, || self.at_once(|view| view.owns_basin(name)))
+    }
+
     /// [`View::channels`], read again only after a change.
     pub fn cached_channels(&self) -> Result<Arc<[ChannelRecord]>, StoreError> {
         self.db.lookups().channels(|| self.channels())
@@ -181,6 +194,10 @@ at_one_moment! {
     index_progress() -> Option<IndexProgress>;
     is_indexed() -> bool;
     indexed_bytes(stream: StreamId) -> Option<u64>;
+    directory_entry(name: &BasinName) -> Option<DirectoryEntry>;
+    list_directory(prefix: &str, start_after: &str, limit: usize) -> Page<(BasinName, DirectoryEntry)>;
+    unreported_basins(after: Option<&BasinName>, limit: usize) -> Vec<(BasinName, Unreported)>;
+    local_revocations(limit: usize) -> Vec<LocalRevocation>;
     watch_totals() -> WatchTotals;
     watches_of(basin: BasinId, name: &str) -> Vec<StreamId>;
     outboxes(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;

@@ -10,6 +10,7 @@ use std::thread;
 use anyhow::Context;
 use bytesize::ByteSize;
 use clap::Args;
+use millrace_api::name::LocationName;
 use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_base::cgroup;
@@ -19,7 +20,7 @@ use millrace_server_node::config::{
 };
 
 use crate::serve::{self, Mode};
-use crate::{banner, container, dev_cluster, memory};
+use crate::{banner, container, dev_cluster, dev_locations, memory};
 
 #[derive(Args)]
 pub struct DevArgs {
@@ -48,6 +49,13 @@ pub struct DevArgs {
           value_parser = clap::value_parser!(u16).range(1..=dev_cluster::NODES_MAX))]
     nodes: u16,
 
+    /// Comma-separated names of locations to run as joined one-node clusters, such as us,eu
+    ///
+    /// From 2 to 9, as separate processes on consecutive HTTP ports. The first is the home.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',',
+          conflicts_with_all = ["nodes", "ephemeral", "store", "init_file", "finalize_after", "tls_cert", "tls_key", "tls_self"])]
+    locations: Vec<LocationName>,
+
     /// For tests: keep everything in memory, pick a free port, and exit when standard input is closed
     ///
     /// Start it with a pipe as standard input. It then ends with its parent, even if that is killed. Cannot
@@ -61,7 +69,7 @@ pub struct DevArgs {
 
     /// File containing the root access token [default: generated in DATA_DIR/root-token]
     ///
-    /// Required for --auth tokens with --ephemeral or --nodes.
+    /// Required for --auth tokens with --ephemeral, --nodes or --locations.
     #[arg(long, value_name = "FILE", requires = "auth", required_if_eq_all = [("ephemeral", "true"), ("auth", "tokens")])]
     root_token_file: Option<PathBuf>,
 
@@ -177,6 +185,9 @@ pub fn run(mut args: DevArgs) -> anyhow::Result<()> {
     if args.ephemeral && !io::stdin().is_terminal() {
         thread::spawn(exit_at_end_of_input);
     }
+    if !args.locations.is_empty() {
+        return run_cluster(args);
+    }
     let data_dir = args.data_dir.as_deref().unwrap_or(DATA_DIR_DEFAULT.as_ref());
     let (other, how) = if args.nodes > 1 {
         ("meta", "without")
@@ -245,7 +256,7 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
     further.push(format!("--default-basin={DEFAULT_BASIN}"));
     if args.auth == Some(AuthMode::Tokens) {
         let file = args.root_token_file.as_ref().context(
-            "--auth tokens with --nodes needs --root-token-file: a file with at least 32 random characters",
+            "--auth tokens with --nodes or --locations needs --root-token-file: a file with at least 32 random characters",
         )?;
         further.extend([
             "--auth=tokens".to_owned(),
@@ -253,12 +264,18 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
         ]);
     }
     let limit = MemoryLimit::of(args.memory, cgroup::memory_limit());
-    further.push(memory::argument_for_each(limit, args.nodes)?);
+    further.push(memory::argument_for_each(
+        limit,
+        args.nodes.max(args.locations.len() as u16),
+    )?);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         let stop = serve::stop_signal(Mode::Dev)?;
+        if !args.locations.is_empty() {
+            return dev_locations::run(&args.locations, &data_dir, &further, http_addr, stop).await;
+        }
         let store = args.store.as_deref();
         dev_cluster::run(args.nodes, &data_dir, store, &further, http_addr, stop).await
     })

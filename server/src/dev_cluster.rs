@@ -27,10 +27,10 @@ const CLUSTER: &str = "dev";
 /// Most nodes: as many as vote in the metadata group.
 pub const NODES_MAX: i64 = 9;
 
-struct Node {
+pub struct Node {
     number: u16,
     http: SocketAddr,
-    process: Child,
+    pub process: Child,
 }
 
 /// Exists while a node serves. A node that fails to start leaves the file of a running one alone.
@@ -64,25 +64,10 @@ pub async fn run(
     first_http: SocketAddr,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    ensure!(
-        first_http.port() != 0,
-        "--http-addr must not use port 0 with --nodes: the nodes use consecutive ports starting from it"
-    );
-    ensure!(
-        first_http.port() <= u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
-        "the port of --http-addr must be at most {} for {nodes} nodes (got {})",
-        u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
-        first_http.port()
-    );
-    // Otherwise the other nodes would wait for the one that failed, and the examples would reach another server.
-    for addr in (0..nodes).map(|distance| at(first_http, distance)) {
-        std::net::TcpListener::bind(addr).with_context(|| format!("failed to listen on {addr}"))?;
-    }
-    create_private(data_dir).with_context(|| format!("failed to create {}", data_dir.display()))?;
-    let data_dir = std::fs::canonicalize(data_dir)?;
+    let data_dir = prepare(nodes, data_dir, first_http)?;
     let stored = stored(nodes, &data_dir, store);
     let arguments = [&stored, further].concat();
-    let (lines, mut printed) = mpsc::channel(1024);
+    let (lines, printed) = mpsc::channel(1024);
     let mut running = Vec::new();
     for number in 1..=nodes {
         running.push(start(number, nodes, &data_dir, &arguments, first_http, &lines)?);
@@ -114,6 +99,36 @@ pub async fn run(
              --store file:///tmp/streams.",
         );
     }
+    supervise(running, printed, stop).await
+}
+
+/// Checks that the ports are free, and returns the absolute path of the created directory.
+pub fn prepare(nodes: u16, data_dir: &Path, first_http: SocketAddr) -> anyhow::Result<PathBuf> {
+    ensure!(
+        first_http.port() != 0,
+        "--http-addr must not use port 0 with --nodes or --locations: the nodes use consecutive ports starting from it"
+    );
+    ensure!(
+        first_http.port() <= u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
+        "the port of --http-addr must be at most {} for {nodes} nodes (got {})",
+        u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
+        first_http.port()
+    );
+    // Otherwise the other nodes would wait for the one that failed, and the examples would reach another server.
+    for addr in (0..nodes).map(|distance| at(first_http, distance)) {
+        std::net::TcpListener::bind(addr).with_context(|| format!("failed to listen on {addr}"))?;
+    }
+    create_private(data_dir).with_context(|| format!("failed to create {}", data_dir.display()))?;
+    Ok(std::fs::canonicalize(data_dir)?)
+}
+
+/// Prints the nodes' output until all have ended, which `stop` asks them to.
+pub async fn supervise(
+    mut running: Vec<Node>,
+    mut printed: mpsc::Receiver<String>,
+    stop: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let nodes = running.len();
     tokio::pin!(stop);
     let mut stopping = false;
     loop {
@@ -152,31 +167,48 @@ fn start(
     let http = at(first_http, number - 1);
     let cluster = |number: u16| at(reachable(first_http), CLUSTER_PORT_DISTANCE + number - 1);
     let peers: Vec<String> = (1..=nodes).map(|n| format!("{n}={}", cluster(n))).collect();
-    let mut process =
-        Command::new(std::env::current_exe().context("failed to locate the millrace executable")?)
-            .arg("server")
-            .args(["--node-id", &number.to_string()])
-            .args(["--cluster", CLUSTER])
-            .args(["--peers", &peers.join(",")])
-            .args(["--cluster-addr", &cluster(number).to_string()])
-            .arg("--cluster-plain")
-            .args(["--zone", &format!("zone-{number}")])
-            .args(["--election-timeout", "1s"])
-            .args(["--http-addr", &http.to_string()])
-            .arg("--data-dir")
-            .arg(data_dir.join(format!("node-{number}")))
-            .args(arguments)
-            // The first node to start cannot connect to the others yet, and the exit of a node is reported here.
-            .args([
-                "--log",
-                &format!("{DEV_LOG},millrace_raft::grpc::channel=error,millrace_raft::network=error"),
-            ])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .with_context(|| format!("failed to start node {number}"))?;
+    let mut command = server()?;
+    command
+        .args(["--node-id", &number.to_string()])
+        .args(["--cluster", CLUSTER])
+        .args(["--peers", &peers.join(",")])
+        .args(["--cluster-addr", &cluster(number).to_string()])
+        .arg("--cluster-plain")
+        .args(["--zone", &format!("zone-{number}")])
+        .args(["--election-timeout", "1s"])
+        .args(["--http-addr", &http.to_string()])
+        .arg("--data-dir")
+        .arg(data_dir.join(format!("node-{number}")))
+        .args(arguments)
+        // The first node to start cannot connect to the others yet, and the exit of a node is reported here.
+        .args([
+            "--log",
+            &format!("{DEV_LOG},millrace_raft::grpc::channel=error,millrace_raft::network=error"),
+        ]);
+    spawn(&mut command, number, http, data_dir, lines)
+}
+
+pub fn server() -> anyhow::Result<Command> {
+    let mut command =
+        Command::new(std::env::current_exe().context("failed to locate the millrace executable")?);
+    command.arg("server");
+    Ok(command)
+}
+
+pub fn spawn(
+    command: &mut Command,
+    number: u16,
+    http: SocketAddr,
+    data_dir: &Path,
+    lines: &mpsc::Sender<String>,
+) -> anyhow::Result<Node> {
+    let mut process = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .with_context(|| format!("failed to start node {number}"))?;
     if let (Some(stdout), Some(stderr)) = (process.stdout.take(), process.stderr.take()) {
         let pid_file = PidFile {
             path: data_dir.join(format!("node-{number}.pid")),
@@ -208,7 +240,7 @@ fn stored(nodes: u16, data_dir: &Path, store: Option<&str>) -> Vec<String> {
     stored
 }
 
-fn at(first: SocketAddr, distance: u16) -> SocketAddr {
+pub fn at(first: SocketAddr, distance: u16) -> SocketAddr {
     SocketAddr::new(first.ip(), first.port() + distance)
 }
 

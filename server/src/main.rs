@@ -11,6 +11,7 @@ mod container;
 mod data;
 mod dev;
 mod dev_cluster;
+mod dev_locations;
 mod environment;
 mod health;
 mod lite;
@@ -43,6 +44,7 @@ use millrace_copy::CopyArgs;
 use millrace_server::admin;
 use millrace_server::admin::backup::args::BackupArgs;
 use millrace_server::admin::command::args::ClusterArgs;
+use millrace_server::admin::location::LocationArgs;
 use millrace_server::admin::recover::RecoverArgs;
 use millrace_server::admin::restore::RestoreArgs;
 use millrace_server::admin::storage::args::StorageArgs;
@@ -102,6 +104,7 @@ enum Command {
     Restore(Box<RestoreArgs>),
     Recover(Box<RecoverArgs>),
     Token(Box<TokenArgs>),
+    Location(Box<LocationArgs>),
     Usage(Box<UsageArgs>),
     Top(Box<TopArgs>),
     Bench(Box<BenchArgs>),
@@ -161,6 +164,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Restore(args) => run_restore(&args),
         Command::Recover(args) => run_recover(&args),
         Command::Token(args) => run_operator(admin::token::run(*args, Env::system())),
+        Command::Location(args) => run_operator(admin::location::run(*args, Env::system())),
         Command::Usage(args) => run_operator(admin::usage::run(*args, Env::system())),
         Command::Top(args) => match run_operator(admin::top::run(*args, Env::system())) {
             Ok(true) => Ok(()),

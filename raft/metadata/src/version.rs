@@ -110,6 +110,8 @@ features! {
     IndexedLongStreams since 5,
     /// Ensuring a stream without a retention policy does not shorten the retention of its records.
     KeptRetention since 5,
+    /// Clusters can join an account.
+    Locations since 5,
     /// Changes to a large table of producers have a row of their own.
     ProducerChanges since 5,
     /// The metadata records which objects compaction has sorted.

@@ -34,4 +34,9 @@ impl Meta {
     pub fn outboxes_changed(&self) -> watch::Receiver<()> {
         self.shared.machine.outboxes.subscribe()
     }
+
+    /// Signals that the rows of the account may have changed.
+    pub fn account_changed(&self) -> watch::Receiver<()> {
+        self.shared.machine.account.subscribe()
+    }
 }

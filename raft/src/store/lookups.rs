@@ -1,19 +1,20 @@
-//! Decoded rows that requests need all the time: streams by name, and the list of channels.
+//! Decoded rows that requests need all the time: streams by name, the list of channels, and the account.
 //!
 //! A commit forgets exactly what it changed, after the write and before its entries count as applied. Whatever frees
 //! a name writes or removes the stream's row, so watching the `streams` family is enough. A row that was read while a
 //! commit happened is not kept, because it may be the old one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::error::StoreError;
+use millrace_metadata::record::account::Account;
 use millrace_metadata::record::{ChannelRecord, StreamRecord};
 use millrace_metadata::state::keys::Family;
-use millrace_metadata::state::table::{Streams, Table};
+use millrace_metadata::state::table::{ACCOUNT, Streams, Table};
 use millrace_metadata::state::txn::Changes;
 use parking_lot::RwLock;
 
@@ -29,11 +30,13 @@ pub struct Lookups(RwLock<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    /// Commits so far that changed a stream or a channel.
+    /// Commits so far that changed a stream, a channel or the account.
     commits: u64,
     by_name: HashMap<BasinName, HashMap<StreamName, Arc<StreamRecord>>>,
     by_id: BTreeMap<StreamId, (BasinName, Arc<StreamRecord>)>,
     channels: Option<Arc<[ChannelRecord]>>,
+    account: Option<Option<Arc<Account>>>,
+    owned_basins: HashSet<BasinName>,
 }
 
 /// What a commit makes out of date.
@@ -41,6 +44,7 @@ struct Kept {
 pub struct Outdated {
     streams: Vec<StreamId>,
     channels: bool,
+    account: bool,
 }
 
 impl Outdated {
@@ -51,6 +55,8 @@ impl Outdated {
                 Family::Streams if row.is_none() && planted(Bug::NameKeptAfterPurge) => {}
                 Family::Streams => outdated.streams.extend(Streams::parse_key(key).ok()),
                 Family::Channels | Family::Epochs => outdated.channels = true,
+                Family::System if key.starts_with(ACCOUNT) => outdated.account = true,
+                Family::Basins => outdated.account = true,
                 _ => {}
             }
         }
@@ -85,30 +91,71 @@ impl Lookups {
         &self,
         read: impl FnOnce() -> Result<Vec<ChannelRecord>, StoreError>,
     ) -> Result<Arc<[ChannelRecord]>, StoreError> {
+        self.cached(
+            |kept| kept.channels.clone(),
+            || Ok(read()?.into()),
+            |kept, channels| kept.channels = Some(channels),
+        )
+    }
+
+    /// The account, read from the state unless it is kept.
+    pub fn account(
+        &self,
+        read: impl FnOnce() -> Result<Option<Account>, StoreError>,
+    ) -> Result<Option<Arc<Account>>, StoreError> {
+        self.cached(
+            |kept| kept.account.clone(),
+            || Ok(read()?.map(Arc::new)),
+            |kept, account| kept.account = Some(account),
+        )
+    }
+
+    /// Keeps only positive answers, so that unknown names take no memory.
+    pub fn owns_basin(
+        &self,
+        name: &BasinName,
+        read: impl FnOnce() -> Result<bool, StoreError>,
+    ) -> Result<bool, StoreError> {
+        self.cached(
+            |kept| kept.owned_basins.contains(name).then_some(true),
+            read,
+            |kept, is_owned| kept.owned_basins.extend(is_owned.then(|| name.clone())),
+        )
+    }
+
+    fn cached<T: Clone>(
+        &self,
+        get: impl FnOnce(&Kept) -> Option<T>,
+        read: impl FnOnce() -> Result<T, StoreError>,
+        keep: impl FnOnce(&mut Kept, T),
+    ) -> Result<T, StoreError> {
         let commits = {
             let kept = self.0.read();
-            if let Some(channels) = &kept.channels {
-                return Ok(channels.clone());
+            if let Some(value) = get(&kept) {
+                return Ok(value);
             }
             kept.commits
         };
-        let channels: Arc<[ChannelRecord]> = read()?.into();
+        let value = read()?;
         let mut kept = self.0.write();
         if kept.commits == commits {
-            kept.channels = Some(channels.clone());
+            keep(&mut kept, value.clone());
         }
-        Ok(channels)
+        Ok(value)
     }
 
     /// To be called after the commit was written.
     pub fn forget(&self, outdated: Outdated) {
-        if outdated.streams.is_empty() && !outdated.channels {
+        if outdated.streams.is_empty() && !outdated.channels && !outdated.account {
             return;
         }
         let mut kept = self.0.write();
         kept.commits += 1;
         if outdated.channels {
             kept.channels = None;
+        }
+        if outdated.account {
+            (kept.account, kept.owned_basins) = Default::default();
         }
         for stream in outdated.streams {
             kept.remove(stream);

@@ -16,7 +16,7 @@ use millrace_metadata::command::{Command, Response, StateChecksum};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::memo::Memo;
-use millrace_metadata::state::table::{Outboxes, WatchPrefixes};
+use millrace_metadata::state::table::{ACCOUNT, Outboxes, WatchPrefixes};
 use millrace_metadata::state::txn::{Changes, Txn};
 use millrace_metadata::version::{TooNew, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -66,6 +66,8 @@ pub struct Machine {
     pub(crate) watches: watch::Sender<()>,
     /// Signals that their outboxes may have changed.
     pub(crate) outboxes: watch::Sender<()>,
+    /// Signals that the rows of the account may have changed.
+    pub(crate) account: watch::Sender<()>,
     /// Number of snapshots begun so far, for the names of their directories.
     begun: AtomicU64,
     /// Newest last.
@@ -121,6 +123,7 @@ impl Machine {
             channels: watch::Sender::new(applied),
             watches: watch::Sender::new(()),
             outboxes: watch::Sender::new(()),
+            account: watch::Sender::new(()),
             begun: AtomicU64::new(0),
             checksums: Mutex::default(),
             sums: Sums::default(),
@@ -139,6 +142,7 @@ impl Machine {
         self.feeds.reset();
         self.watches.send_replace(());
         self.outboxes.send_replace(());
+        self.account.send_replace(());
         self.applied.send_replace(index);
         self.channels.send_replace(index);
         Ok(index)
@@ -277,6 +281,7 @@ impl Machine {
         self.feeds.reset();
         self.watches.send_replace(());
         self.outboxes.send_replace(());
+        self.account.send_replace(());
         self.openings.missed();
         self.applied.send_replace(snapshot.index());
         self.channels.send_replace(snapshot.index());
@@ -347,6 +352,7 @@ impl Machine {
         let signals = [
             (WatchPrefixes::PREFIX, &self.watches),
             (Outboxes::PREFIX, &self.outboxes),
+            (ACCOUNT, &self.account),
         ]
         .map(|(prefix, signal)| has_system_key(&changes, prefix).then_some(signal));
         self.feeds.commit(changes, |changes| state.commit(changes))?;

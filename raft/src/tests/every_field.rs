@@ -313,6 +313,11 @@ fn check_tables(codecs: &mut Codecs) {
     table::<UnnotedStreams>(codecs, "StreamIndexEntry", stream);
     let frames_len = number;
     table::<TrimmedSegments>(codecs, "StreamIndexEntry", TrimmedSegment { frames_len, stream });
+    table::<AccountTable>(codecs, "Account", ());
+    table::<AccountChanges>(codecs, "AccountChange", number);
+    table::<Directory>(codecs, "DirectoryEntry", basin_name());
+    table::<LocalRevocations>(codecs, "LocalRevocation", secret);
+    table::<UnreportedBasins>(codecs, "Unreported", basin_name());
     table::<WatchTotalsTable>(codecs, "WatchTotals", ());
     table::<WatchPrefixLengths>(codecs, "WatchPrefixLengths", basin);
     table::<WatchPrefixes>(codecs, "WatchPrefix", (basin, true, b"s/".to_vec()));

@@ -13,9 +13,11 @@
 //!    compression, `cache-control`, `cutoff` and the 404 and 405 responses. To bypass these, merge it into the result
 //!    and apply `cutoff` yourself, as `grpc` does. A layer that appends need must also be applied in `http/shortcut.rs`.
 //! 5. If it has sessions, give it a `classify` function for their metrics, and call that in `listener/observe.rs`.
-//! 6. Add node tests, its parsers to `server/tests/api/linear.rs`, and a reference page.
+//! 6. Tell `forward` which basin each request is for, as `http/gateway.rs` and `grpc/gateway.rs` do.
+//! 7. Add node tests, its parsers to `server/tests/api/linear.rs`, and a reference page.
 
 mod cutoff;
+mod forward;
 pub mod grpc;
 pub mod http;
 mod intake;

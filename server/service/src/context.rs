@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use http::Extensions;
 use millrace_api::config::{Named, StreamConfig};
 use millrace_api::id::StreamId;
+use millrace_api::name::AccessTokenId;
 use millrace_server_base::memory::Client;
 use millrace_server_base::traces::TraceParent;
 
@@ -21,8 +22,8 @@ use crate::traffic::Exchange;
 #[derive(Clone)]
 pub struct RequestContext {
     pub(crate) address: Option<SocketAddr>,
-    /// The fingerprint of an operator's certificate.
-    certificate: Option<Arc<str>>,
+    /// Who sent a request that has shown no token to this node.
+    sender: Option<Arc<Actor>>,
     pub(crate) connection: Option<ConnectionUser>,
     /// Reports to the metrics, `millrace top` and the access log when the request ends.
     pub(crate) exchange: Exchange,
@@ -43,7 +44,7 @@ impl RequestContext {
     pub fn internal() -> &'static Self {
         static INTERNAL: LazyLock<RequestContext> = LazyLock::new(|| RequestContext {
             address: None,
-            certificate: None,
+            sender: None,
             connection: None,
             exchange: Exchange::default(),
             caller: Caller::anybody(),
@@ -72,9 +73,35 @@ impl RequestContext {
     pub fn of_operator(address: SocketAddr, certificate: Arc<str>) -> Self {
         Self {
             address: Some(address),
-            certificate: Some(certificate),
+            sender: Some(Arc::new(Actor {
+                token: None,
+                address: Some(address),
+                certificate: Some(Box::from(&*certificate)),
+            })),
             ..Self::internal().clone()
         }
+    }
+
+    /// For a request that another cluster has authorized.
+    pub(crate) fn on_behalf_of(token: Option<AccessTokenId>, address: Option<SocketAddr>) -> Self {
+        Self {
+            sender: Some(Arc::new(Actor {
+                token,
+                address,
+                certificate: None,
+            })),
+            ..Self::internal().clone()
+        }
+    }
+
+    /// Attributes a forwarded request to its client.
+    pub fn set_address(&mut self, address: SocketAddr) {
+        self.address = Some(address);
+        self.exchange.sent_from(address.ip());
+    }
+
+    pub(crate) fn is_internal(&self) -> bool {
+        self.holds.is_none()
     }
 
     /// The context as the listener left it. A request that came through no listener has no address.
@@ -104,10 +131,13 @@ impl RequestContext {
 
     /// The sender, as the audit log names them.
     pub(crate) fn actor(&self) -> Actor {
+        if let Some(sender) = &self.sender {
+            return Actor::clone(sender);
+        }
         Actor {
             token: self.caller.token_id().cloned(),
             address: self.address,
-            certificate: self.certificate.as_deref().map(Box::from),
+            certificate: None,
         }
     }
 }

@@ -7,6 +7,7 @@
 //! ```
 //! A [`context::RequestContext`] accompanies each request all the way.
 //! [`audit`] notes what callers change. [`cipher`] encrypts and decrypts what clients give a key for.
+//! [`clusters`] connects to the other clusters of an account.
 //! [`traffic`] counts requests and writes the access log.
 //!
 //! [`operations`] has the operations, in domain types, and [`access`] lets each caller do what they may. `http` and
@@ -17,6 +18,7 @@ pub mod access;
 pub mod audit;
 pub mod auth;
 pub mod cipher;
+pub mod clusters;
 pub mod context;
 pub mod operations;
 pub mod session;

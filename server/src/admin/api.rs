@@ -39,6 +39,11 @@ enum Transport {
     Cluster(Box<client::Client>),
 }
 
+/// The node answered, but could not reach what the request needs.
+#[derive(Debug, thiserror::Error)]
+#[error("unavailable: {0}")]
+pub struct Unavailable(String);
+
 /// Which server certificates are accepted.
 #[derive(Clone, Copy)]
 pub enum Trust<'a> {
@@ -150,6 +155,9 @@ impl Api {
                 error.code,
                 printable::line(&error.message)
             ),
+            (false, Ok(error)) if error.code == "unavailable" => {
+                Err(Unavailable(printable::line(&error.message)).into())
+            }
             (false, Ok(error)) => bail!("{}: {}", error.code, printable::line(&error.message)),
             (false, Err(_)) if status.is_server_error() => {
                 bail!("{} returned HTTP {status}{outcome}", self.target)

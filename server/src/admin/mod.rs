@@ -17,11 +17,12 @@
 //! An operator must name the cluster and, with TLS, have a certificate of its authority. At the socket in a data
 //! directory, the permissions of the file decide.
 
-mod api;
+pub mod api;
 pub mod backup;
 pub mod command;
 pub mod endpoint;
 pub mod inspect;
+pub mod location;
 pub mod progress;
 pub mod reach;
 pub mod recover;

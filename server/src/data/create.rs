@@ -5,6 +5,7 @@ use millrace_api::config::Patch;
 use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamInfo, StreamReconfiguration, WatchSpec, parse};
+use millrace_api::name::LocationName;
 use millrace_copy::Name;
 use millrace_http_client::{Error, Refusal};
 use millrace_server::times;
@@ -34,6 +35,10 @@ pub struct CreateArgs {
     /// Succeed if it exists already, and leave it unchanged
     #[arg(long)]
     if_not_exists: bool,
+
+    /// For a basin: the location that stores it, which cannot be changed [default: the account's]
+    #[arg(long, value_name = "NAME")]
+    location: Option<LocationName>,
 
     /// For a stream: its media type, such as text/plain, or application/json to accept only JSON records
     #[arg(long, value_name = "TYPE", value_parser = content_type)]
@@ -81,6 +86,9 @@ pub async fn run(args: CreateArgs) -> Result<()> {
         (None, _) if args.watch.is_some() => {
             return Err(Exit::Invalid.because("--watch applies only to a stream"));
         }
+        (Some(_), _) if args.location.is_some() => {
+            return Err(Exit::Invalid.because("--location applies only to a basin"));
+        }
         (Some(path), true) => create_durable(&args, &path).await?,
         (_, false) => create_plain(&args).await?,
     };
@@ -120,6 +128,9 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
     };
     if let Some(prefix) = &args.watch {
         body["watch"] = json!(WatchSpec::new(prefix));
+    }
+    if let Some(location) = &args.location {
+        body["location"] = json!(location);
     }
     let endpoint = args.connection.endpoint().await?;
     let request = || match stream {

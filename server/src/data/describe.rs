@@ -88,11 +88,23 @@ pub async fn list(args: ListArgs) -> Result<()> {
         let basins = retry::query(RETRY_FOR, async || endpoint.basins().await).await?;
         is_empty = basins.is_empty();
         if is_table && !is_empty {
+            let columns = if basins.iter().all(|it| it.location == basins[0].location) {
+                2
+            } else {
+                3
+            };
             let rows: Vec<_> = basins
                 .iter()
-                .map(|it| vec![it.name.to_string(), time(it.created_at.0)])
+                .map(|it| {
+                    [
+                        it.name.to_string(),
+                        time(it.created_at.0),
+                        it.location.clone().unwrap_or_default(),
+                    ][..columns]
+                        .to_vec()
+                })
                 .collect();
-            return print(table(&["BASIN", "CREATED"], &rows, &[]));
+            return print(table(&["BASIN", "CREATED", "LOCATION"][..columns], &rows, &[]));
         }
         basins.iter().try_for_each(|it| print_line(&it.name, json!(it)))?;
     }

@@ -201,6 +201,12 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::OutboxForgottenEarly => ("plain", Rounds("store-down:1:1-2.5,crash-all:1:2.4-2.8", 5.0)),
         Bug::EventWhileUndecided => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
         Bug::OverflowKeepsEpoch => ("plain", Drawn("crash")),
+        Bug::NameFreedWhileDeleting
+        | Bug::MirrorDropsBasin
+        | Bug::CopyKeepsTokens
+        | Bug::HomeUnasked
+        | Bug::OlderMemberJoins
+        | Bug::RestoreStaysJoined => ("plain", Drawn("crash")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

@@ -42,7 +42,7 @@ const ROWS: [(&str, &str); 16] = [
 ];
 
 /// The rows of the family `system`, by the start of their keys. A release knows those whose message it has.
-const SYSTEM_ROWS: [(&[u8], &str); 28] = [
+const SYSTEM_ROWS: [(&[u8], &str); 33] = [
     (b"applied", "Applied"),
     (b"cell", "Cell"),
     (b"version", "Version"),
@@ -66,6 +66,11 @@ const SYSTEM_ROWS: [(&[u8], &str); 28] = [
     (b"stream_index/s", "StreamSummary"),
     (b"stream_index/b", "BasinBytes"),
     (b"stream_index/", "StreamIndexEntry"),
+    (b"account/a", "Account"),
+    (b"account/c", "AccountChange"),
+    (b"account/d", "DirectoryEntry"),
+    (b"account/r", "LocalRevocation"),
+    (b"account/u", "Unreported"),
     (b"watch_totals", "WatchTotals"),
     (b"watch/l", "WatchPrefixLengths"),
     (b"watch/p", "WatchPrefix"),

@@ -37,6 +37,7 @@ fn new(txn: &mut Txn<'_>, c: &CreateBasin) -> Outcome<Response> {
     if txn.row::<BasinIds>(&c.id)?.is_some() {
         return Err(Refused::IdTaken.into());
     }
+    super::directory::must_be_reserved(txn, &c.name)?;
     let request_key = match c.mode {
         CreateMode::CreateOnly { request_key } => request_key,
         CreateMode::Ensure | CreateMode::Auto => None,

@@ -208,6 +208,7 @@ pub fn expire_node(txn: &mut Txn<'_>, c: &ExpireNode, at: LogPosition) -> Outcom
 pub fn set_version(txn: &mut Txn<'_>, c: &SetVersion) -> Outcome<Response> {
     let before = txn.version()?;
     if c.version > before {
+        super::account::must_allow_version(txn, c.version)?;
         txn.write::<VersionTable>(&(), &c.version);
     }
     if c.version.has(Feature::IndexedLongStreams) && !before.has(Feature::IndexedLongStreams) {

@@ -23,15 +23,18 @@
 //! | `usage` | what was used, for bills |
 //! | `index` | the stream index, which it also updates after every other command |
 //! | `watch`, `outbox` | watches, and their events, which `outbox` queues after every other command |
+//! | `account`, `directory`, `mirror` | an account of several clusters, whose history `account` extends after every other command |
 //! | `legacy` | moves and checksums below cluster version 3 |
 //!
 //! [`rewrite`] has no commands: it has the changes that a forced recovery makes outside the log.
 
+mod account;
 mod basin;
 mod cell;
 mod chain;
 mod channel;
 mod churn;
+mod directory;
 mod durable;
 mod flush;
 mod import;
@@ -39,6 +42,7 @@ mod index;
 mod legacy;
 mod marks;
 mod merge;
+mod mirror;
 mod objects;
 mod offers;
 mod outbox;
@@ -56,6 +60,7 @@ mod usage;
 mod watch;
 mod workers;
 
+pub use self::account::detach as detach_account;
 pub use self::index::follow as update_index;
 use crate::command::{Command, Response, TOKENS_PER_STEP};
 use crate::error::StoreError;
@@ -97,6 +102,7 @@ pub fn apply(
     match decide(&mut nested, command, at) {
         Ok(response) => {
             outbox::follow(&mut nested, at.index)?;
+            account::follow(&mut nested)?;
             update_index(&mut nested)?;
             let changes = nested.into_changes();
             txn.merge(changes);
@@ -210,6 +216,14 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ExpireStream(c) => durable::expire(txn, c, index),
         Command::CreateWatch(c) => watch::create(txn, c, index),
         Command::ForgetEvents(c) => outbox::forget(txn, c),
+        Command::SetAccount(c) => account::set(txn, c),
+        Command::ChangeRoster(c) => account::change_roster(txn, c),
+        Command::MirrorAccount(c) => mirror::apply(txn, c),
+        Command::ReserveBasin(c) => directory::reserve(txn, c),
+        Command::UpdateDirectory(c) => directory::update(txn, c),
+        Command::CloseReservation(c) => directory::close_reservation(txn, c),
+        Command::ForgetRevocation(c) => mirror::forget_revocation(txn, c),
+        Command::LeaveAccount(c) => account::leave(txn, c),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),
         Command::RecordUsage(c) => usage::record(txn, c),
         Command::FoldUsage(c) => usage::fold(txn, c),

@@ -3,8 +3,8 @@
 use millrace_api::bug::{Bug, planted};
 use millrace_api::name::AccessTokenId;
 
-use super::Outcome;
 use super::quotas::{self, Held};
+use super::{Outcome, mirror};
 use crate::command::{
     InstallRootToken, IssueToken, Response, RevokeToken, RevokeTokenTree, TOKENS_PER_STEP, TokensRevoked,
 };
@@ -40,6 +40,7 @@ pub fn issue(txn: &mut Txn<'_>, c: &IssueToken) -> Outcome<Response> {
 }
 
 pub fn forget_expired(txn: &mut Txn<'_>, now_ms: u64, limit: usize) -> Outcome<Response> {
+    mirror::must_own_tokens(txn)?;
     for ((expires_ms, secret), ()) in txn.rows::<ExpiringTokens>(ExpiringTokens::PREFIX, None, limit)? {
         match txn.row::<AccessTokens>(&secret)? {
             Some(token) if expires_ms <= now_ms => remove(txn, &token)?,
@@ -50,6 +51,7 @@ pub fn forget_expired(txn: &mut Txn<'_>, now_ms: u64, limit: usize) -> Outcome<R
 }
 
 pub fn revoke_tree(txn: &mut Txn<'_>, c: &RevokeTokenTree) -> Outcome<Response> {
+    mirror::note_revocation(txn, c.top.clone(), true)?;
     let below = txn.rows::<IssuedTokens>(&IssuedTokens::of(&c.top), None, TOKENS_PER_STEP + 1)?;
     let done = below.len() <= TOKENS_PER_STEP;
     let step = below.iter().take(TOKENS_PER_STEP).map(|((_, secret), ())| secret);
@@ -66,12 +68,14 @@ pub fn revoke_tree(txn: &mut Txn<'_>, c: &RevokeTokenTree) -> Outcome<Response> 
 pub fn revoke(txn: &mut Txn<'_>, c: &RevokeToken) -> Outcome<Response> {
     let token = with_id(txn, &c.id)?.filter(|token| token.secret_hash == c.secret_hash);
     if let Some(token) = token {
+        mirror::note_revocation(txn, token.as_issuer(), false)?;
         remove(txn, &token)?;
     }
     Ok(Response::Done)
 }
 
 pub fn install_root(txn: &mut Txn<'_>, c: &InstallRootToken) -> Outcome<Response> {
+    mirror::must_own_tokens(txn)?;
     let had_this = txn.row::<RootSecrets>(&c.token.secret_hash)?.is_some();
     let had_any = !txn.rows::<RootSecrets>(RootSecrets::PREFIX, None, 1)?.is_empty();
     if had_this || (c.first && had_any) {
@@ -84,14 +88,14 @@ pub fn install_root(txn: &mut Txn<'_>, c: &InstallRootToken) -> Outcome<Response
     add(txn, &c.token)
 }
 
-fn with_id(txn: &Txn<'_>, id: &AccessTokenId) -> Outcome<Option<AccessTokenRecord>> {
+pub fn with_id(txn: &Txn<'_>, id: &AccessTokenId) -> Outcome<Option<AccessTokenRecord>> {
     Ok(match txn.row::<AccessTokenIds>(id)? {
         Some(secret_hash) => txn.row::<AccessTokens>(&secret_key(&secret_hash))?,
         None => None,
     })
 }
 
-fn add(txn: &mut Txn<'_>, token: &AccessTokenRecord) -> Outcome<Response> {
+pub fn add(txn: &mut Txn<'_>, token: &AccessTokenRecord) -> Outcome<Response> {
     let secret = secret_key(&token.secret_hash);
     if txn.row::<AccessTokens>(&secret)?.is_some() {
         return Err(Refused::IdTaken.into());
@@ -108,7 +112,7 @@ fn add(txn: &mut Txn<'_>, token: &AccessTokenRecord) -> Outcome<Response> {
     Ok(Response::Done)
 }
 
-fn remove(txn: &mut Txn<'_>, token: &AccessTokenRecord) -> Outcome<()> {
+pub fn remove(txn: &mut Txn<'_>, token: &AccessTokenRecord) -> Outcome<()> {
     let secret = secret_key(&token.secret_hash);
     txn.remove::<AccessTokens>(&secret);
     txn.remove::<AccessTokenIds>(&token.id);

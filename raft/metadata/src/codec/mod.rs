@@ -8,6 +8,7 @@
 #[macro_use]
 mod macros;
 
+mod account;
 pub mod command;
 mod config;
 mod convert;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use millrace_api::durable::ContentType;
 use millrace_api::id::*;
-use millrace_api::name::{AccessTokenId, BasinName, ClassName, FencingToken, StreamName};
+use millrace_api::name::{AccessTokenId, BasinName, ClassName, FencingToken, LocationName, StreamName};
 use millrace_api::position::StreamPosition;
 
 use super::{DecodeError, Proto, from_proto};
@@ -122,6 +122,7 @@ names! {
     ClassName, "storage class name";
     ContentType, "content type";
     FencingToken, "fencing token";
+    LocationName, "location";
     StreamName, "stream name";
 }
 

@@ -12,6 +12,7 @@
 //! 4. Generate it in `testing/random.rs`. `raft/src/tests/every_field.rs` tests its codec, and takes constraints on
 //!    field values.
 
+mod account;
 mod chain;
 mod churn;
 mod durable;
@@ -44,6 +45,7 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use crate::record::{BasinRecord, Fencing, StreamRecord};
 use crate::version::{Feature, Version};
 
+pub use self::account::*;
 pub use self::chain::*;
 pub use self::churn::*;
 pub use self::durable::*;
@@ -238,6 +240,14 @@ commands! {
     MarkSorted in RecordedSorting => (), Response::Done => ();
     CreateWatch in Watches => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetEvents in Watches => (), Response::Done => ();
+    SetAccount in Locations => (), Response::Done => ();
+    ChangeRoster in Locations => (), Response::Done => ();
+    MirrorAccount in Locations => (), Response::Done => ();
+    ReserveBasin in Locations => (), Response::Done => ();
+    UpdateDirectory in Locations => (), Response::Done => ();
+    CloseReservation in Locations => (), Response::Done => ();
+    ForgetRevocation in Locations => (), Response::Done => ();
+    LeaveAccount in Locations => (), Response::Done => ();
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();

@@ -1,5 +1,6 @@
 //! Reads of the metadata. [`View`] has the queries, over any state at one moment.
 
+mod account;
 mod chain;
 mod index;
 mod index_check;

@@ -47,12 +47,13 @@ impl View<'_> {
         Ok(found)
     }
 
-    /// Whether a token that has expired by then is still stored.
+    /// Whether a token that has expired by then is this cluster's to remove.
     pub fn has_expired_access_tokens(&self, now_ms: u64) -> Result<bool, StoreError> {
         let first = self
             .state
             .rows::<ExpiringTokens>(ExpiringTokens::PREFIX, None, 1)?;
-        Ok(first.iter().any(|((expires_ms, _), ())| *expires_ms <= now_ms))
+        Ok(first.iter().any(|((expires_ms, _), ())| *expires_ms <= now_ms)
+            && !self.account()?.is_some_and(|it| it.is_member()))
     }
 
     /// Whether there was ever a root token.

@@ -1,5 +1,6 @@
 //! The records of the state, in the types of the rest of the program.
 
+pub mod account;
 mod durable;
 mod ensure;
 mod import;

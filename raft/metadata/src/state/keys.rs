@@ -28,6 +28,11 @@
 /// | | `stream_index/t`, inverted length u64, stream id u128 | `StreamIndexEntry`: its first segment is mostly trimmed |
 /// | | `stream_index/l`, stream id u128 | `StreamIndexEntry`: it has many segments |
 /// | | `stream_index/b`, basin id u128 | `BasinBytes` |
+/// | | `account/a` | `Account` |
+/// | | `account/c`, revision modulo the number kept u64 | `AccountChange` |
+/// | | `account/d`, basin name | `DirectoryEntry` |
+/// | | `account/r`, first half of a token's hash | `LocalRevocation` |
+/// | | `account/u`, basin name | `Unreported` |
 /// | | `watch_totals` | `WatchTotals` |
 /// | | `watch/l`, basin id u128 | `WatchPrefixLengths` |
 /// | | `watch/p`, basin id u128, is scoped u8, prefix | `WatchPrefix`: the watches with this prefix |

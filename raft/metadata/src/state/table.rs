@@ -9,6 +9,7 @@ use prost::Message;
 use crate::codec::{DecodeError, Name, Row, strictly};
 use crate::error::StoreError;
 use crate::pb;
+use crate::record::account::{Account, AccountChange, DirectoryEntry, LocalRevocation, Unreported};
 use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
 use crate::record::usage::{Holder, Readings, ReportsRow, UsageRow};
@@ -663,4 +664,55 @@ table! {
             Ok((StreamId::from_bytes(number(key, 0)?), OutboxPosition { index, part }))
         };
     row pb::OutboxRow;
+}
+
+/// What the keys of all rows of an [account](crate::record::account) begin with.
+pub const ACCOUNT: &[u8] = b"account/";
+
+impl AccountChanges {
+    pub const PREFIX: &[u8] = b"account/c";
+}
+
+impl Directory {
+    pub const PREFIX: &[u8] = b"account/d";
+}
+
+impl LocalRevocations {
+    pub const PREFIX: &[u8] = b"account/r";
+}
+
+impl UnreportedBasins {
+    pub const PREFIX: &[u8] = b"account/u";
+}
+
+table! {
+    AccountTable in System: () => Account;
+    key () => b"account/a".to_vec(), _bytes => Ok(());
+    row pb::Account;
+}
+
+table! {
+    /// A ring buffer of the home's latest revisions.
+    AccountChanges in System: u64 => AccountChange;
+    key slot => [Self::PREFIX, &slot.to_be_bytes()].concat(),
+        bytes => Ok(u64::from_be_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::AccountChange;
+}
+
+table! {
+    Directory in System: BasinName => DirectoryEntry;
+    key name => [Self::PREFIX, name.as_bytes()].concat(), bytes => parse_name(behind(Self::PREFIX, bytes)?);
+    row pb::DirectoryEntry;
+}
+
+table! {
+    LocalRevocations in System: SecretKey => LocalRevocation;
+    key secret => [Self::PREFIX, secret].concat(), bytes => whole(behind(Self::PREFIX, bytes)?);
+    row pb::LocalRevocation;
+}
+
+table! {
+    UnreportedBasins in System: BasinName => Unreported;
+    key name => [Self::PREFIX, name.as_bytes()].concat(), bytes => parse_name(behind(Self::PREFIX, bytes)?);
+    row pb::Unreported;
 }

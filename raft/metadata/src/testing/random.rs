@@ -347,6 +347,14 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::CloseStreamlets(_)
         | Command::MarkSorted(_)
         | Command::CreateWatch(_)
+        | Command::SetAccount(_)
+        | Command::ChangeRoster(_)
+        | Command::MirrorAccount(_)
+        | Command::ReserveBasin(_)
+        | Command::UpdateDirectory(_)
+        | Command::CloseReservation(_)
+        | Command::ForgetRevocation(_)
+        | Command::LeaveAccount(_)
         | Command::ForgetEvents(_)
         | Command::ExpireStream(_) => *command = CompareState {}.into(),
         Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {

@@ -7,6 +7,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, StreamId, ZoneGen};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
+use millrace_metadata::apply::detach_account;
 use millrace_metadata::apply::rewrite::{self, NewSegment, StreamChange};
 use millrace_metadata::command::FLUSH_STREAMS_MAX;
 use millrace_metadata::state::table::{ReadTable, ZoneRows};
@@ -120,6 +121,7 @@ pub async fn apply(
             }
         }
         rewrite::restart_watches(txn, || setup.env.random_u128())?;
+        detach_account(txn)?;
         rewrite::fence_nodes(txn, lost, now_ms)
     })?;
     Ok(())

@@ -7,6 +7,7 @@
 //! | channels | free, with nothing to replay. Epochs and flushes count on, so new objects get new keys. Closing ones are open |
 //! | open streams | dormant at their flushed tail, with all writers forgotten |
 //! | dead objects | none: a backup does not have them |
+//! | account | detached, and without its secret |
 //! | stream index | none: the new cell builds it again |
 //! | prefixes and outboxes of watches | none: each watch is registered again, with a new epoch |
 //!
@@ -14,6 +15,7 @@
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, Epoch, FlushSeq};
+use millrace_metadata::apply::detach_account;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::record::{ChannelPhase, ChannelRow, Slot, StreamRecord};
 use millrace_metadata::state::keys::{Family, key_after};
@@ -36,7 +38,8 @@ const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Prefixes of the keys that stay in the `system` family. A key in neither list is refused, so a new kind of row must
 /// be added to one.
-const KEPT: [&[u8]; 18] = [
+const KEPT: [&[u8]; 19] = [
+    table::ACCOUNT,
     table::APPLIED,
     table::CELL,
     table::VERSION,
@@ -107,6 +110,7 @@ pub async fn detach(rows: &Rows, layout: &Layout, now_ms: u64) -> Result<(), Res
 /// Registers the new cell and its stores.
 pub fn attach(rows: &Rows, stores: &Marked) -> Result<(), StoreError> {
     let mut txn = Txn::new(rows);
+    detach_account(&mut txn)?;
     txn.write::<CellTable>(&(), &stores.cell);
     if stores.store.is_none() {
         txn.write::<Zones>(&STANDARD_ZONE, &NO_STORE);

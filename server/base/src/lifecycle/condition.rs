@@ -156,6 +156,32 @@ pub static TASK_FAILING: Rule = rule(
 );
 /// The outbox of a watch has recently dropped events.
 pub static WATCH_OVERFLOW: Rule = rule("watch_overflow", Level::WARN, 0, Unready::Never, Status::Remark);
+/// A member's leader cannot mirror the account or report to its home.
+pub static HOME_UNREACHABLE: Rule = rule(
+    "home_unreachable",
+    Level::ERROR,
+    10,
+    Unready::Never,
+    Status::Remark,
+);
+/// The home's leader gets no answer from a member, or waits for it to join again.
+pub static LOCATION_UNREACHABLE: Rule = rule(
+    "location_unreachable",
+    Level::ERROR,
+    10,
+    Unready::Never,
+    Status::Remark,
+);
+/// This cluster no longer follows its account, and needs an operator.
+pub static ACCOUNT_DETACHED: Rule = rule(
+    "account_detached",
+    Level::ERROR,
+    0,
+    Unready::Never,
+    Status::Remark,
+);
+/// This cluster has a basin whose name belongs to another location.
+pub static BASIN_DISOWNED: Rule = rule("basin_disowned", Level::ERROR, 10, Unready::Never, Status::Remark);
 /// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.
 pub static UNFLUSHED: Rule = rule(
     "unflushed",
@@ -223,7 +249,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 34] = [
+pub static RULES: [&Rule; 38] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -245,6 +271,10 @@ pub static RULES: [&Rule; 34] = [
     &TASK_UNASSIGNED,
     &TASK_FAILING,
     &WATCH_OVERFLOW,
+    &HOME_UNREACHABLE,
+    &LOCATION_UNREACHABLE,
+    &ACCOUNT_DETACHED,
+    &BASIN_DISOWNED,
     &UNFLUSHED,
     &DISK_LOW,
     &DISK_FULL,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use millrace_server_service::auth::Secret;
+use millrace_server_service::clusters::ClusterOptions;
 use serde::Deserialize;
 
 use super::{ConfigError, Settings};
@@ -55,6 +56,22 @@ pub(super) fn grace(settings: &Settings) -> Result<Duration, ConfigError> {
         )));
     }
     Ok(grace)
+}
+
+pub(super) fn locations(settings: &Settings) -> Result<ClusterOptions, ConfigError> {
+    let defaults = ClusterOptions::default();
+    let home_grace = settings.home_grace.unwrap_or(defaults.home_grace);
+    if home_grace < Duration::from_secs(10) {
+        return Err(ConfigError::Invalid(format!(
+            "home-grace must be at least 10s (got {})",
+            humantime::format_duration(home_grace)
+        )));
+    }
+    Ok(ClusterOptions {
+        ca: settings.location_ca.clone(),
+        home_grace,
+        ..defaults
+    })
 }
 
 pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {

@@ -16,6 +16,7 @@ use millrace_server_backup::Schedule;
 use millrace_server_base::space::SpaceOptions;
 use millrace_server_base::text_file;
 use millrace_server_protocols::http::DurableOptions;
+use millrace_server_service::clusters::ClusterOptions;
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
 
@@ -142,14 +143,19 @@ pub struct Settings {
           hide_short_help = true)]
     pub basin_domain: Option<String>,
 
-    /// Location name that clients see for all basins [default: local]
+    /// Name of this cluster's location [default: local]
     ///
     /// Shown in /v1/locations and with each basin. The location always offers the storage classes standard
     /// and express (the default). 1 to 64 characters from A-Z, a-z, 0-9, colon, period and hyphen. Must be
-    /// the same on every node.
+    /// the same on every node. A cluster that has joined others keeps the name it had then.
     #[arg(long, value_name = "NAME", env = "MILLRACE_LOCATION", help_heading = "Network",
           hide_short_help = true)]
     pub location: Option<String>,
+
+    /// CA certificates (PEM) that verify the other clusters of the account [default: the system's]
+    #[arg(long, value_name = "FILE", env = "MILLRACE_LOCATION_CA", help_heading = "Network",
+          hide_short_help = true)]
+    pub location_ca: Option<PathBuf>,
 
     /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
     /// without credentials]
@@ -277,6 +283,15 @@ pub struct Settings {
           hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub auth_grace: Option<Duration>,
+
+    /// How long a member cluster keeps serving while the account's home is unreachable [default: 1d]
+    ///
+    /// It learns of no revoked token meanwhile. At least 10s.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_HOME_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
+          hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub home_grace: Option<Duration>,
 
     /// Require an access token for /metrics
     ///
@@ -912,6 +927,7 @@ pub struct NodeConfig {
     pub audit_retention: Option<Duration>,
     pub basin_domain: Option<String>,
     pub location: LocationName,
+    pub locations: ClusterOptions,
     pub tls: TlsConfig,
     pub cors: Cors,
     pub console: bool,
@@ -995,6 +1011,7 @@ impl NodeConfig {
         let backup_rate = backup::rate(&settings)?;
         let token_settings = auth::token_settings(&settings);
         let auth_grace = auth::grace(&settings)?;
+        let locations = auth::locations(&settings)?;
         let auth = auth::resolve(&settings)?;
         let data_dir_default = (metadata == MetadataMode::Disk).then(|| PathBuf::from(DATA_DIR_DEFAULT));
         let data_dir = settings
@@ -1041,6 +1058,7 @@ impl NodeConfig {
             auth,
             token_settings,
             auth_grace,
+            locations,
             limits: settings.limits,
             access_log: settings.access_log,
             audit: settings.audit,

@@ -48,7 +48,15 @@ pub async fn begin(
     tasks: &mut JoinSet<()>,
 ) -> Result<(Auth, Option<Follower>), AccessError> {
     let (config, env, meta) = (&context.config, &context.env, &context.meta);
+    let is_member = meta
+        .state()
+        .account()
+        .map_err(MetaError::from)?
+        .is_some_and(|it| it.is_member());
     match &config.auth {
+        AuthConfig::Tokens { .. } if is_member => {
+            tracing::info!("using the access tokens of the account's home, and not this node's root token");
+        }
         AuthConfig::Tokens { root_token, .. } => {
             settle_version(config, context).await?;
             let is_durable = config.metadata == MetadataMode::Disk;
@@ -67,6 +75,9 @@ pub async fn begin(
             }
         }
         AuthConfig::None if context.in_cluster => {}
+        AuthConfig::None if context.clusters.requires_tokens() => {
+            tracing::warn!("ignoring auth = none, because this node's account requires access tokens");
+        }
         AuthConfig::None => {
             if security::has_had_tokens(meta)? {
                 tracing::warn!(
@@ -87,6 +98,7 @@ pub async fn begin(
         env.clone(),
         context.clock.clone(),
         config.auth_grace,
+        context.clusters.clone(),
     ));
     let mut follower = None;
     if let Some(cluster) = &config.cluster {

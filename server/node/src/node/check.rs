@@ -64,6 +64,10 @@ fn check_directory_url(url: &str) -> Result<(), String> {
 
 /// Certificates, keys, the root token and the init file: what is wrong with them is said before anything is begun.
 pub(super) fn check_files(config: &NodeConfig, env: &Env) -> Result<(), NodeError> {
+    if let Some(ca) = &config.locations.ca {
+        millrace_server_service::clusters::connector(Some(ca.clone()))
+            .map_err(|error| crate::config::ConfigError::Invalid(error.to_string()))?;
+    }
     tls::acceptor(&config.tls)?;
     if let Some(cluster) = &config.cluster {
         identity::check(cluster, env.now_ms())?;

@@ -17,6 +17,7 @@ use millrace_server_base::usage::Usage;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_service::audit::Audit;
+use millrace_server_service::clusters::Clusters;
 use millrace_server_service::operations::{Frontend, ServiceParts};
 use millrace_server_service::traffic::Traffic;
 use millrace_server_stores::holds::Holds;
@@ -42,6 +43,7 @@ pub(crate) struct NodeContext {
     pub holds: Holds,
     pub certificates: Certificates,
     pub channels: Channels,
+    pub clusters: Arc<Clusters>,
     pub lifecycle: Lifecycle,
     pub traffic: Traffic,
     pub(super) stop: Stops,
@@ -95,6 +97,7 @@ impl<'a> Components<'a> {
             wals: stores.wals.clone(),
             in_cluster: context.in_cluster,
             location: config.location.clone(),
+            clusters: context.clusters.clone(),
             chunks: storage.chunks.clone(),
             segments: storage.segments.clone(),
             appends: config.appends.clone(),

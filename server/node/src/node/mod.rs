@@ -49,6 +49,7 @@ use millrace_server_cluster::ownership::ExitReason;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::audit::AuditError;
+use millrace_server_service::clusters::Clusters;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::traffic::Traffic;
 use millrace_server_stores::express::ExpressZones;
@@ -250,12 +251,21 @@ impl Node {
         };
         let (role, lifecycle, channels_timeout) = (membership.role(), port.lifecycle, config.appends.timeout);
         let peers = membership.member().map(|member| member.peers.clone());
+        let clock = membership.clock(&env, data_dir.as_ref());
+        let clusters = Clusters::new(
+            meta.clone(),
+            env.clone(),
+            clock.clone(),
+            config.locations.clone(),
+            config.memory.clients,
+        );
         let context = NodeContext {
+            clusters: Arc::new(clusters),
             config,
             node: membership.node(),
             role,
             in_cluster: membership.in_cluster(),
-            clock: membership.clock(&env, data_dir.as_ref()),
+            clock,
             env,
             meta: meta.clone(),
             holds: Holds::new(space.clone(), membership.in_cluster()),
@@ -319,6 +329,7 @@ impl Node {
         let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
         warnings::log(config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
+        tasks.spawn(context.clusters.clone().mirror());
 
         // Stores and caches.
         let stores = stores::open(&context, &membership, data_dir.as_ref(), &mut tasks).await?;
@@ -357,11 +368,12 @@ impl Node {
         let metered = MeteredTasks::new(&context);
         let registry = node.register_metrics(&metered, &http, control.clone());
         tasks.spawn(node.watch_conditions(control, policy).run());
-        let routes = node.routes(&membership, auth, registry);
+        let routes = node.routes(&membership, auth.clone(), registry);
         let socket = access::listen_for_owner(&context, data_dir.as_ref(), routes.owner).await;
         http.switch_to(routes.public, Some(routes.shortcut));
 
         // Background work.
+        node.keep_account(auth, &mut tasks);
         let usage = node.start_upkeep(metered, collector, backup_orders, &mut tasks);
 
         context.lifecycle.set_ready();

@@ -48,6 +48,7 @@ impl Components<'_> {
         frontend
             .watch_stats
             .register(&context.meta, &context.channels, &mut registry);
+        context.clusters.register(&mut registry);
         context.traffic.register(&mut registry);
         http.register(&mut registry);
         context.lifecycle.register(&mut registry);
@@ -83,6 +84,7 @@ impl Components<'_> {
             limits: frontend.limits().clone(),
             backups: self.backups.clone(),
             watches: frontend.watch_stats.clone(),
+            clusters: context.clusters.clone(),
             tasks: self.runner.clone(),
         };
         Watch::new(watched, context.certificates.clone(), &context.config)

@@ -41,12 +41,15 @@ impl Components<'_> {
             metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
             overview: overview::provider(source, config.backup.clone(), self.context.env.clone()),
         };
-        let (mut owner, _) = self.api(HttpOptions {
-            auth: Auth::Open,
-            metrics_need_token: false,
-            local_domains: None,
-            ..options.clone()
-        });
+        let (mut owner, _) = self.api(
+            Some(options.auth.clone()),
+            HttpOptions {
+                auth: Auth::Open,
+                metrics_need_token: false,
+                local_domains: None,
+                ..options.clone()
+            },
+        );
         if let Some(member) = membership.member() {
             member.operators.relay_to(Relay::new(owner.clone()));
         }
@@ -54,7 +57,7 @@ impl Components<'_> {
             owner = owner.route_service(&format!("/{SERVICE_NAME}/{{*rpc}}"), AdminServer::from_arc(admin));
         }
         let console = millrace_server_console::router(config.console);
-        let (public, shortcut) = self.api(options);
+        let (public, shortcut) = self.api(None, options);
         Routes {
             public: public.merge(console),
             shortcut,
@@ -62,12 +65,15 @@ impl Components<'_> {
         }
     }
 
-    fn api(&self, options: HttpOptions) -> (Router, http::Shortcut) {
+    /// `client_auth` is given for the operators' router, which serves only what this cluster has.
+    fn api(&self, client_auth: Option<Auth>, options: HttpOptions) -> (Router, http::Shortcut) {
         let (context, frontend) = (self.context, &self.frontend);
-        let grpc = grpc::router(frontend.clone(), options.auth.clone());
+        let forwards = client_auth.is_none();
+        let grpc = grpc::router(frontend.clone(), options.auth.clone(), forwards);
         let entrance = Entrance::new(frontend.clone(), options.auth.clone());
         let (routes, shortcut) = http::router(
             entrance,
+            client_auth.unwrap_or_else(|| options.auth.clone()),
             context.config.basin_domain.as_deref(),
             context.certificates.clients.is_some(),
             context.config.durable.clone(),
@@ -77,7 +83,13 @@ impl Components<'_> {
         let openapi = web::yaml_file(include_str!("../../openapi.yaml"));
         let routes = routes.route("/openapi.yaml", openapi);
         (
-            web::router(routes, frontend.clone(), options).merge(grpc),
+            web::router(
+                routes,
+                frontend.clone(),
+                options,
+                forwards.then(|| shortcut.gateway()),
+            )
+            .merge(grpc),
             shortcut,
         )
     }

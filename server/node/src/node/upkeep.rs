@@ -22,6 +22,7 @@ use millrace_server_maintenance::usage::{StorageUsage, StoredBytes, UsageReports
 use millrace_server_segments::compactor::Compactor;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::Chains;
+use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::watches::Publisher;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
@@ -82,6 +83,14 @@ impl Components<'_> {
             stop.run_until_cancelled(publisher.run()).await;
         });
         self.report_usage(metered.stored, tasks)
+    }
+
+    /// Sleeps unless this node leads a cluster that has joined others.
+    pub fn keep_account(&self, auth: Auth, tasks: &mut JoinSet<()>) {
+        let (frontend, stop) = (self.frontend.clone(), self.context.stop.tasks.clone());
+        tasks.spawn(async move {
+            stop.run_until_cancelled(frontend.keep_account(auth)).await;
+        });
     }
 
     /// Purges deleted streams and basins.

@@ -115,6 +115,18 @@ fn remedy(name: &str) -> &'static str {
             "Check the store's permissions, and look for damaged objects with `millrace storage verify`."
         }
         "watch_overflow" => "Look for a full disk or a slow store, or delete watches that are not needed.",
+        "home_unreachable" => {
+            "Start the home or fix the network. Only if it is lost for good, run `millrace location promote`."
+        }
+        "location_unreachable" => {
+            "Run `millrace location list`, then start that cluster or fix its network or certificate."
+        }
+        "account_detached" => {
+            "Run `millrace location list` for the cause, then join the account again or leave it."
+        }
+        "basin_disowned" => {
+            "Back up the basin if it is needed, then delete it through a node's local socket."
+        }
         "task_unassigned" => "Add the task to the `tasks` setting of a running node.",
         "unflushed" => "Look for a slow store, an unreadable chunk or a missing leader.",
         "disk_low" | "disk_full" | "disk_reserve_reached" => "Free disk space or grow the volume.",

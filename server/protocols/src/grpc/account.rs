@@ -147,7 +147,7 @@ impl AccountService for Account {
         request: Request<ListLocationsRequest>,
     ) -> Result<Response<ListLocationsResponse>, Status> {
         let (access, _) = unpack(request)?;
-        let locations = access.list_locations()?.iter().map(location).collect();
+        let locations = access.list_locations().await?.iter().map(location).collect();
         Ok(Response::new(ListLocationsResponse { locations }))
     }
 
@@ -156,7 +156,7 @@ impl AccountService for Account {
         request: Request<GetDefaultLocationRequest>,
     ) -> Result<Response<LocationInfo>, Status> {
         let (access, _) = unpack(request)?;
-        Ok(Response::new(location(access.default_location()?)))
+        Ok(Response::new(location(&access.default_location().await?)))
     }
 
     async fn set_default_location(
@@ -165,7 +165,8 @@ impl AccountService for Account {
     ) -> Result<Response<LocationInfo>, Status> {
         let (access, request) = unpack(request)?;
         let name = LocationName::new(&request.location).map_err(names::refused)?;
-        Ok(Response::new(location(access.set_default_location(&name)?)))
+        access.set_default_location(&name).await?;
+        Ok(Response::new(location(&name)))
     }
 
     async fn get_account_usage(

@@ -20,18 +20,20 @@ use millrace_server_service::auth;
 use millrace_server_service::context::RequestContext;
 use tonic::Status;
 
-use super::compression;
 use super::methods::Method;
+use super::{compression, gateway};
 use crate::cutoff::{self, Cutoff};
+use crate::forward;
 use crate::intake::{BodyBudget, Intake, Messages, Unreceived};
 
 /// For `millrace.v1`. Names are in the messages, so only the operation can be refused before those are read.
 pub(super) async fn authorized(
-    State(entrance): State<Entrance>,
+    State((entrance, forwards)): State<(Entrance, bool)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    forward::open_envelope(&entrance, &mut parts).await?;
     let method = Method::of(parts.uri.path());
     let operation = method.operation;
     let access = entrance.authenticate(&parts, operation).await?;
@@ -45,7 +47,14 @@ pub(super) async fn authorized(
         access.check_token_rates()?;
     }
     let (payer, revocation) = (access.payer(), cutoff::revocation(&request));
+    let routed = (forwards && entrance.clusters().account()?.is_some()).then(|| Box::new(access.clone()));
     request.extensions_mut().insert(access);
+    let next = async |request| match routed {
+        Some(access) => Box::pin(gateway::route(&entrance, *access, request, next))
+            .await
+            .unwrap_or_else(|why| Refusal::from(why).into_response()),
+        None => next.run(request).await,
+    };
     let handler = pin!(bounded(entrance.memory(), payer, request, next));
     Ok(Cutoff::new(revocation, handler, |why| Refusal::from(why).into_response()).await)
 }
@@ -63,17 +72,22 @@ pub(super) fn unpack<M>(mut request: tonic::Request<M>) -> Result<(Access, M), S
 /// For the services that need no token.
 pub(super) async fn open(State(memory): State<Memory>, request: Request, next: Next) -> Response {
     let client = RequestContext::of(request.extensions()).client();
-    bounded(&memory, client, request, next).await
+    bounded(&memory, client, request, |request| next.run(request)).await
 }
 
-async fn bounded(memory: &Memory, client: Client, request: Request, next: Next) -> Response {
+async fn bounded<F: Future<Output = Response>>(
+    memory: &Memory,
+    client: Client,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let method = Method::of(request.uri().path());
     let (framing, is_counted) = (method.framing(), method.has_long_replies());
     let budget = BodyBudget::new(memory, client, request.extensions());
     let compression = compression::of(&request);
     let messages = |body| Messages::new(Intake::new(&budget, body), framing).decompressing(compression);
     let request = request.map(|body| in_whole_messages(messages(body)));
-    let response = next.run(request).await;
+    let response = next(request).await;
     if !is_counted {
         return response;
     }

@@ -70,6 +70,10 @@ impl Method {
         }
     }
 
+    pub fn is_append_session(self) -> bool {
+        matches!(self.kind, Kind::AppendSession)
+    }
+
     pub fn is_unary_append(self) -> bool {
         matches!(self.kind, Kind::Append)
     }

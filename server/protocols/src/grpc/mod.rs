@@ -21,6 +21,7 @@ mod basin;
 pub(crate) mod codec;
 mod compression;
 mod gate;
+mod gateway;
 mod health;
 mod methods;
 mod names;
@@ -62,8 +63,9 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/millrace.v1.rs"));
 }
 
-/// The routes of all services. Their paths differ from those of HTTP, with which they share a router.
-pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
+/// The routes of all services. Their paths differ from those of HTTP, with which they share a router. Unless it
+/// `forwards`, every call stays in this cluster.
+pub fn router(frontend: Arc<Frontend>, auth: Auth, forwards: bool) -> Router {
     let health = HealthServer::new(health::Health(frontend.lifecycle().clone()));
     let memory = frontend.memory().clone();
     let entrance = Entrance::new(frontend, auth);
@@ -72,7 +74,7 @@ pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
     let ours = stream::router();
     let ours = route(ours, account.max_decoding_message_size(SMALL_LEN_MAX));
     let ours = route(ours, basin.max_decoding_message_size(SMALL_LEN_MAX));
-    let ours = ours.layer(from_fn_with_state(entrance, gate::authorized));
+    let ours = ours.layer(from_fn_with_state((entrance, forwards), gate::authorized));
 
     let others = route(Router::new(), health.max_decoding_message_size(SMALL_LEN_MAX));
     let reflection = reflection().build_v1().expect(DESCRIPTORS);

@@ -43,13 +43,19 @@ pub(super) async fn revoke(
     AccessTokenPath(id): AccessTokenPath,
     Parsed(query): Parsed<RevokeQuery>,
 ) -> Result<Response, Failure> {
-    if query.cascade {
-        let revoked = call.access.revoke_token_tree(id).await?;
-        return Ok(reply::json(
-            StatusCode::OK,
-            &json::RevokeAccessTokensResponse { revoked },
-        ));
-    }
-    call.access.revoke_token(id).await?;
-    Ok(reply::empty(StatusCode::NO_CONTENT))
+    let revoked = if query.cascade {
+        call.access.revoke_token_tree(id).await?
+    } else {
+        call.access.revoke_token(id).await.map(|()| 1)?
+    };
+    Ok(if call.access.is_revocation_pending().await? {
+        reply::json(
+            StatusCode::ACCEPTED,
+            &serde_json::json!({ "revoked": revoked, "pending": true }),
+        )
+    } else if query.cascade {
+        reply::json(StatusCode::OK, &json::RevokeAccessTokensResponse { revoked })
+    } else {
+        reply::empty(StatusCode::NO_CONTENT)
+    })
 }

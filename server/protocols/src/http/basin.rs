@@ -6,6 +6,7 @@ use axum::http::{HeaderMap, Uri, header};
 use millrace_api::name::BasinName;
 
 use super::{App, headers};
+use crate::forward::Envelope;
 use crate::web::failure::Failure;
 
 /// From the header `s2-basin`, or from the first label of the host if a domain is configured. If both name a basin,
@@ -16,6 +17,12 @@ impl FromRequestParts<App> for Basin {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
+        Self::of(parts, app)
+    }
+}
+
+impl Basin {
+    pub fn of(parts: &Parts, app: &App) -> Result<Self, Failure> {
         let from_header = headers::text(&parts.headers, &headers::BASIN)?;
         let label = in_host(parts, app);
         let name = match (from_header, label.as_deref()) {
@@ -33,8 +40,11 @@ impl FromRequestParts<App> for Basin {
     }
 }
 
-/// The basin that the host name specifies.
+/// The basin that the host name specifies, or for which the request was forwarded.
 pub(super) fn in_host(parts: &Parts, app: &App) -> Option<String> {
+    if let Some(envelope) = parts.extensions.get::<Envelope>() {
+        return envelope.basin.as_ref().map(ToString::to_string);
+    }
     let domain = app.basin_domain.as_deref()?;
     label(&host(&parts.uri, &parts.headers)?, domain)
 }

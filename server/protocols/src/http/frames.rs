@@ -14,7 +14,7 @@ use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
 use crate::web::failure::error_body;
 
 /// The last frame of a session that failed.
-pub(super) fn terminal(error: &ServiceError) -> Bytes {
+pub(crate) fn terminal(error: &ServiceError) -> Bytes {
     s2s::encode_terminal(error.status(), &error_body(error)).expect("error bodies are short")
 }
 

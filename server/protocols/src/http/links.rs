@@ -18,6 +18,7 @@ use super::basin::Basin;
 use super::query::Parsed;
 use super::stream_path::StreamPath;
 use super::{App, Call, headers, read};
+use crate::forward::Envelope;
 use crate::web::body::optional_json;
 use crate::web::failure::Failure;
 use crate::web::media::{self, Protocol};
@@ -71,6 +72,9 @@ pub(super) async fn create(
 
 /// The scheme and host by which the client reached this node. Only that client sees the result.
 pub(super) fn origin(parts: &Parts, has_tls: bool) -> Option<String> {
+    if let Some(envelope) = parts.extensions.get::<Envelope>() {
+        return envelope.origin.clone();
+    }
     let host = match parts.uri.authority() {
         Some(host) => host.clone(),
         None => Authority::try_from(parts.headers.get(header::HOST)?.as_bytes()).ok()?,

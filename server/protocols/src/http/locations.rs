@@ -13,22 +13,22 @@ use crate::web::failure::Failure;
 use crate::web::reply;
 
 pub(super) async fn list(call: Call) -> Result<Response, Failure> {
-    let all: Vec<_> = call.access.list_locations()?.iter().map(info).collect();
+    let all: Vec<_> = call.access.list_locations().await?.iter().map(info).collect();
     Ok(reply::json(StatusCode::OK, &all))
 }
 
 pub(super) async fn default(call: Call) -> Result<Response, Failure> {
     Ok(reply::json(
         StatusCode::OK,
-        &info(call.access.default_location()?),
+        &info(&call.access.default_location().await?),
     ))
 }
 
 pub(super) async fn set_default(call: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
     let budget = call.authorize(None, None)?;
     let name: LocationName = required_json(&budget, &headers, body).await?;
-    let chosen = call.access.set_default_location(&name)?;
-    Ok(reply::json(StatusCode::OK, &info(chosen)))
+    call.access.set_default_location(&name).await?;
+    Ok(reply::json(StatusCode::OK, &info(&name)))
 }
 
 /// Both classes are always offered: a cell that has stores for only one serves the other from them too.

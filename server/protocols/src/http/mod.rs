@@ -13,13 +13,15 @@
 //! | server-sent events | | `sse` |
 
 mod access_tokens;
+mod account;
 mod append;
 mod append_session;
 mod basin;
 mod basins;
 mod call;
 pub(crate) mod durable;
-mod frames;
+pub(crate) mod frames;
+mod gateway;
 mod headers;
 mod imports;
 mod links;
@@ -41,9 +43,11 @@ use axum::Router;
 use millrace_api::access::Operation;
 use millrace_server_base::config::Cors;
 use millrace_server_service::access::Entrance;
+use millrace_server_service::auth::Auth;
 
 use self::call::Call;
 pub use self::durable::DurableOptions;
+pub use self::gateway::Gateway;
 pub(crate) use self::routes::classify;
 pub use self::shortcut::Shortcut;
 
@@ -51,6 +55,8 @@ pub use self::shortcut::Shortcut;
 #[derive(Clone)]
 struct App {
     entrance: Entrance,
+    /// That of the client port, also in the router for operators.
+    client_auth: Auth,
     basin_domain: Option<Arc<str>>,
     has_tls: bool,
     durable: Arc<DurableOptions>,
@@ -66,6 +72,7 @@ struct App {
 /// `has_tls` decides the scheme of read links.
 pub fn router(
     entrance: Entrance,
+    client_auth: Auth,
     basin_domain: Option<&str>,
     has_tls: bool,
     durable: DurableOptions,
@@ -74,11 +81,12 @@ pub fn router(
 ) -> (Router, Shortcut) {
     let app = Arc::new(App {
         entrance,
+        client_auth,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
         has_tls,
         durable: Arc::new(durable),
         cors: Arc::new(cors),
         operation: Some(Operation::Append),
     });
-    (routes::router(&app), Shortcut { app, local_domains })
+    (routes::router(&app), Shortcut(Gateway { app, local_domains }))
 }

@@ -6,7 +6,9 @@ use axum::routing::{MethodRouter, delete, get, head, patch, post, put};
 use millrace_api::access::Operation::{self, *};
 use millrace_server_service::traffic::{Action, Protocol};
 
-use super::{App, access_tokens, append, basins, durable, imports, links, locations, metrics, read, streams};
+use super::{
+    App, access_tokens, account, append, basins, durable, imports, links, locations, metrics, read, streams,
+};
 use crate::web::media::{self, ContentType};
 
 const RECORDS: &str = "/v1/streams/{stream}/records";
@@ -55,6 +57,9 @@ fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
         ("/v1/locations",                       get(locations::list),            Some(ListLocations)),
         ("/v1/locations/default",               get(locations::default),         Some(GetDefaultLocation)),
         ("/v1/locations/default",               put(locations::set_default),     Some(SetDefaultLocation)),
+        ("/v1/account",                         get(account::status),            Some(AccountMetrics)),
+        ("/v1/account",                         post(account::change),           None),
+        ("/v1/account/peer",                    post(account::peer),             None),
     ];
     for path in ["/v1/stream/{*name}", "/b/{basin}/v1/stream/{*name}"] {
         routes.extend([

@@ -1,9 +1,9 @@
 //! Takes plain appends to their handlers without the router and its layers, which cost as much as the handler does.
 //!
-//! It takes a request only if the layers have nothing to decide: it has no `Origin`, so CORS does not apply, and its
-//! host name is allowed. Responses are not compressed: only an error that quotes the request is long enough to gain.
-
-use std::sync::Arc;
+//! It takes a request only if the layers have nothing to decide: it has no `Origin`, so CORS does not apply, its
+//! host name is allowed, and its basin is in this cluster.
+//!
+//! Responses are not compressed: only an error that quotes the request is long enough to gain.
 
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::{Method, header};
@@ -14,19 +14,19 @@ use percent_encoding::percent_decode_str;
 
 use super::basin::Basin;
 use super::stream_path::StreamPath;
-use super::{App, Call, append, durable, routes};
+use super::{App, Call, Gateway, append, durable, routes};
 use crate::cutoff::{self, Cutoff};
 use crate::web::media::{self, ContentType};
 use crate::web::{hosts, reply};
 
-pub struct Shortcut {
-    /// With the operation `Append`.
-    pub(super) app: Arc<App>,
-    /// See [`HttpOptions::local_domains`](crate::web::HttpOptions::local_domains).
-    pub(super) local_domains: Option<Arc<[String]>>,
-}
+/// Its gateway has the operation `Append`.
+pub struct Shortcut(pub(super) Gateway);
 
 impl Shortcut {
+    pub fn gateway(&self) -> Gateway {
+        self.0.clone()
+    }
+
     /// Starts the request's handler and takes the request, or leaves it as it is for the router.
     pub(crate) fn take(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
         if !request.headers().contains_key(header::AUTHORIZATION) {
@@ -40,13 +40,14 @@ impl Shortcut {
         let is_foreign = |domains| !hosts::is_for_local_host(request, domains);
         if request.method() != Method::POST
             || request.headers().contains_key(header::ORIGIN)
-            || self.local_domains.as_deref().is_some_and(is_foreign)
+            || self.0.local_domains.as_deref().is_some_and(is_foreign)
+            || !self.0.passes(request)
         {
             return None;
         }
         let path = request.uri().path();
         if durable::names_a_stream(path) {
-            let app = State(App::clone(&self.app));
+            let app = State(App::clone(&self.0.app));
             return Some(Box::pin(durable::serve(app, std::mem::take(request))));
         }
         if media::content_type(request.headers()) == ContentType::S2s {
@@ -54,7 +55,7 @@ impl Shortcut {
         }
         let name = percent_decode_str(routes::stream_of_records(path)?);
         let stream = StreamName::new(name.decode_utf8().ok()?).ok()?;
-        let (app, (mut parts, body)) = (self.app.clone(), std::mem::take(request).into_parts());
+        let (app, (mut parts, body)) = (self.0.app.clone(), std::mem::take(request).into_parts());
         Some(Box::pin(async move {
             let appended = async {
                 let call = Call::from_request_parts(&mut parts, &app).await?;

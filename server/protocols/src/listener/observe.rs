@@ -4,6 +4,7 @@ use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version
 use millrace_api::error::ErrorCode;
 use millrace_api::grpc::decode_status_details;
 use millrace_api::grpc::error_detail::Reason;
+use millrace_server_service::clusters::PEER_PATH;
 use millrace_server_service::traffic::{Action, Code, Exchange, Protocol};
 use tonic::Status;
 
@@ -26,7 +27,12 @@ pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
     }
     let is_preflight =
         method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    if PROBES.contains(&path) || is_preflight || path.starts_with("/grpc.") || path.starts_with("/console/") {
+    if PROBES.contains(&path)
+        || path == PEER_PATH
+        || is_preflight
+        || path.starts_with("/grpc.")
+        || path.starts_with("/console/")
+    {
         return None;
     }
     let protocol = if grpc::is_grpc(headers) {

@@ -10,14 +10,19 @@ use axum::http::uri::Authority;
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
 use millrace_server_service::auth::Auth;
+use millrace_server_service::clusters::PEER_PATH;
 
 use super::failure::Failure;
+use crate::forward::Envelope;
 
-pub(super) async fn refuse_foreign(
+pub(crate) async fn refuse_foreign(
     State((domains, auth)): State<(Arc<[String]>, Auth)>,
     request: Request,
 ) -> Result<Request, Failure> {
-    if is_for_local_host(&request, &domains) || auth.requires_tokens() {
+    // Another cluster proves who it is, and has checked its client's host name.
+    let is_from_cluster =
+        || request.extensions().get::<Envelope>().is_some() || request.uri().path() == PEER_PATH;
+    if is_for_local_host(&request, &domains) || is_from_cluster() || auth.requires_tokens() {
         return Ok(request);
     }
     let why = "this node has no authentication and does not answer under this host name; use localhost or an IP \

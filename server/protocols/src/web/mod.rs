@@ -42,6 +42,7 @@ use millrace_server_service::operations::Frontend;
 
 use crate::cutoff::WithCutoff;
 use crate::grpc;
+use crate::http::Gateway;
 
 /// Gives the JSON of `/v1/cell`.
 pub type CellOverview = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, ServiceError>> + Send + Sync>;
@@ -69,10 +70,15 @@ struct App {
     overview: CellOverview,
 }
 
-/// Serves `routes`, which must have no fallback of their own; cheap to clone.
+/// Serves `routes`, which must have no fallback of their own; cheap to clone. Without a gateway, nothing is forwarded.
 ///
 /// Routes that are merged into the result, as those of gRPC are, get none of its layers.
-pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> Router {
+pub fn router(
+    routes: Router,
+    frontend: Arc<Frontend>,
+    options: HttpOptions,
+    gateway: Option<Gateway>,
+) -> Router {
     let app = App {
         entrance: Entrance::new(frontend.clone(), options.auth.clone()),
         metrics: options.metrics,
@@ -86,6 +92,7 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
     // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.
     let layers = (
         option_layer(cors::layer(options.cors)),
+        option_layer(gateway),
         MapResponseLayer::new(reply::uncached),
         CompressLayer,
         layer_fn(WithCutoff),

@@ -25,15 +25,15 @@ impl Access {
             return Ok(Page::empty());
         };
         let mut page = self.frontend.list_basins(request.clone()).await?;
-        if let [only] = &page.items[..]
+        while let Some(last) = page.items.last()
             && page.has_more
-            && self.is_hidden(&only.name)
+            && page.items.iter().all(|it| self.is_hidden(&it.name))
         {
             // An empty page would have no name to go on from.
-            let start_after = only.name.to_string();
+            let start_after = last.name.to_string();
             let behind = ListRequest {
                 start_after,
-                ..request
+                ..request.clone()
             };
             page = self.frontend.list_basins(behind).await?;
         }
@@ -89,19 +89,19 @@ impl Access {
         self.frontend.delete_basin(&self.ctx, name).await
     }
 
-    pub fn list_locations(&self) -> Result<&[LocationName], ServiceError> {
+    pub async fn list_locations(&self) -> Result<Vec<LocationName>, ServiceError> {
         self.may(Operation::ListLocations, None, None, None)?;
-        Ok(self.frontend.list_locations())
+        self.frontend.list_locations().await
     }
 
-    pub fn default_location(&self) -> Result<&LocationName, ServiceError> {
+    pub async fn default_location(&self) -> Result<LocationName, ServiceError> {
         self.may(Operation::GetDefaultLocation, None, None, None)?;
-        Ok(self.frontend.default_location())
+        self.frontend.default_location().await
     }
 
-    pub fn set_default_location(&self, name: &LocationName) -> Result<&LocationName, ServiceError> {
+    pub async fn set_default_location(&self, name: &LocationName) -> Result<(), ServiceError> {
         self.may(Operation::SetDefaultLocation, None, None, None)?;
-        self.frontend.set_default_location(name)
+        self.frontend.set_default_location(&self.ctx, name).await
     }
 
     /// Refused for whatever goes beyond the caller's own token.

@@ -87,6 +87,11 @@ impl LinkExpiry {
     }
 }
 
+/// The basin that a link names. The link is not verified.
+pub fn link_basin(credential: &str, stream: &StreamName) -> Option<BasinName> {
+    Some(Link::parse(credential, stream)?.basin)
+}
+
 impl Entrance {
     /// Admits the holder of a link to `stream`, and returns the link's basin.
     ///

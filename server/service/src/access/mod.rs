@@ -9,6 +9,7 @@
 
 mod account;
 mod ahead;
+mod clusters;
 mod connection;
 mod durable;
 mod entrance;
@@ -24,12 +25,13 @@ use std::sync::Arc;
 use millrace_api::access::{Names, Operation, Right};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
+use millrace_metadata::record::account::Account;
 use tokio::time::Instant;
 
 pub use self::ahead::AppendGate;
 pub use self::connection::{ConnectionUser, User};
 pub use self::entrance::Entrance;
-pub use self::links::{LinkExpiry, ReadLink};
+pub use self::links::{LinkExpiry, ReadLink, link_basin};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Held;
 
@@ -145,7 +147,22 @@ impl Access {
 
     /// Whether lists leave the basin out.
     fn is_hidden(&self, basin: &str) -> bool {
-        self.frontend.audit().is_in(basin) && !self.ctx.caller.is_operator()
+        let is_audit = |account: Arc<Account>| {
+            account
+                .roster
+                .clusters
+                .iter()
+                .any(|it| it.audit.as_deref() == Some(basin))
+        };
+        !self.ctx.caller.is_operator()
+            && (self.frontend.audit().is_in(basin)
+                || self
+                    .frontend
+                    .clusters
+                    .account()
+                    .ok()
+                    .flatten()
+                    .is_some_and(is_audit))
     }
 
     fn audit_refusal(&self, operation: Operation, subject: impl FnOnce() -> Subject, error: &ServiceError) {

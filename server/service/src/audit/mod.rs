@@ -103,6 +103,10 @@ impl Audit {
         }
     }
 
+    pub(crate) fn basin(&self) -> Option<BasinName> {
+        self.0.load().as_ref().map(|shared| shared.basin.clone())
+    }
+
     /// Whether the audit is in this basin.
     pub fn is_in(&self, basin: &str) -> bool {
         self.0

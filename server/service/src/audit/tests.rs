@@ -157,7 +157,20 @@ async fn a_change_that_waited_for_the_audit_is_not_made_if_its_caller_lost_acces
         .unwrap();
     let env = Env::system();
     let clock = CellClock::alone(env.ambient.clone());
-    let tokens = Arc::new(Tokens::new(meta.clone(), env, clock, Duration::from_secs(60)));
+    let clusters = crate::clusters::Clusters::new(
+        meta.clone(),
+        env.clone(),
+        clock.clone(),
+        Default::default(),
+        Default::default(),
+    );
+    let tokens = Arc::new(Tokens::new(
+        meta.clone(),
+        env,
+        clock,
+        Duration::from_secs(60),
+        Arc::new(clusters),
+    ));
     tokens.require(false, false);
     let guest = Auth::Tokens(tokens.clone());
     let guest = guest.caller(&http::HeaderMap::new()).await.unwrap();

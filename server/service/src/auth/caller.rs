@@ -179,6 +179,11 @@ impl Caller {
             .is_none_or(|own| own.scope.basins == all && own.scope.access_tokens == all)
     }
 
+    /// Whether the caller may do everything that the root token may.
+    pub fn is_unrestricted(&self) -> bool {
+        self.own().is_none_or(|own| own.scope.covers(&Scope::all()))
+    }
+
     /// The id of the caller's token.
     pub fn token_id(&self) -> Option<&AccessTokenId> {
         self.0.as_ref().map(|known| &known.token.id)

@@ -6,6 +6,7 @@
 //!   With the metadata in the store, `grace` counts from the end of its lease.
 //! - A token that is not known may have been issued through another node a moment ago. So the leader is asked before it
 //!   is refused, and once for all who wait. If the leader does not answer, nobody can say whether the token is valid.
+//!   A member of an account then asks its home in the same way.
 //! - A cluster turns authentication on and off while its nodes run. While it is off, every caller is a [`Guest`], and the
 //!   leader is not asked.
 
@@ -35,6 +36,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::link::{self, Link};
 use super::{Caller, Secret};
+use crate::clusters::Clusters;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 /// Whoever shows an unknown token waits no longer than this for the leader.
@@ -50,6 +52,7 @@ pub struct Tokens {
     env: Env,
     clock: CellClock,
     grace: Duration,
+    clusters: Arc<Clusters>,
     /// This node's metadata have everything that was committed by then. On the boot clock, in nanoseconds; 0 before the
     /// leader was heard.
     current_at: AtomicU64,
@@ -89,12 +92,13 @@ impl Guest {
 }
 
 impl Tokens {
-    pub fn new(meta: Meta, env: Env, clock: CellClock, grace: Duration) -> Self {
+    pub fn new(meta: Meta, env: Env, clock: CellClock, grace: Duration, clusters: Arc<Clusters>) -> Self {
         Self {
             meta,
             env,
             clock,
             grace,
+            clusters,
             current_at: AtomicU64::new(0),
             asking: tokio::sync::Mutex::default(),
             in_use: Mutex::default(),
@@ -107,6 +111,7 @@ impl Tokens {
     /// call this.
     pub fn require(&self, api: bool, metrics: bool) {
         self.guards_metrics.store(metrics, Ordering::Relaxed);
+        let api = api || self.clusters.requires_tokens();
         if api == self.are_required() {
             return;
         }
@@ -173,6 +178,16 @@ impl Tokens {
         let is_up_to_date = planted(Bug::TokenUnasked) || self.catch_up().await;
         if !self.is_current() {
             return Err(self.cut_off());
+        }
+        let is_member = self.clusters.account()?.is_some_and(|it| it.is_member());
+        if is_member
+            && is_up_to_date
+            && find()?.is_none()
+            && !planted(Bug::HomeUnasked)
+            && self.clusters.catch_up().await.is_err()
+        {
+            let why = "cannot validate this access token: this cluster does not know it, and the account's home is unreachable; retry";
+            return Err(ServiceError::new(ErrorCode::Unavailable, why));
         }
         let token = find()?.ok_or_else(|| if is_up_to_date { unknown() } else { self.cut_off() })?;
         Ok(Caller::with(token, self.clone()))
@@ -281,6 +296,12 @@ impl Tokens {
 
     fn look_at_sessions(&self) {
         let is_current = self.is_current();
+        let refusal = self
+            .clusters
+            .account()
+            .ok()
+            .flatten()
+            .and_then(|it| self.clusters.may_serve(&it).err());
         self.in_use.lock().retain(|hash, in_use| {
             let Some(in_use) = in_use.upgrade() else {
                 return false;
@@ -289,7 +310,7 @@ impl Tokens {
                 _ if !is_current => Some(self.cut_off()),
                 Ok(None) => Some(self.refusal(in_use.expires_ms)),
                 // An error of the disk ends the node, not the session.
-                Ok(Some(_)) | Err(_) => None,
+                Ok(Some(_)) | Err(_) => refusal.clone(),
             };
             let Some(why) = over else { return true };
             // Those who wait have the first reason.

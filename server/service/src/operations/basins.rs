@@ -26,12 +26,15 @@ impl Frontend {
     pub async fn list_basins(&self, request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
         self.admit()?;
         self.linearize().await?;
+        self.usage.account_did(Counter::ListBasins);
+        if self.clusters.account()?.is_some() {
+            return self.list_directory(request);
+        }
         let page = self
             .meta
             .state()
             .list_basins(&request.prefix, &request.start_after, page_limit(request.limit))
             .map_err(|error| read_error(&error.into()))?;
-        self.usage.account_did(Counter::ListBasins);
         Ok(Page {
             items: page
                 .items
@@ -87,7 +90,10 @@ impl Frontend {
             created => return created,
         }
         self.linearize().await?;
-        let item = basin_info(&self.basin(&name)?, &self.location);
+        let item = match self.clusters.account()? {
+            Some(_) if !ctx.is_internal() => self.listed_basin(&name).await?,
+            _ => basin_info(&self.basin(&name)?, &self.location),
+        };
         if location.is_some_and(|asked| *asked != *item.location) {
             return Err(ServiceError::invalid("the location of a basin cannot be changed"));
         }
@@ -112,20 +118,36 @@ impl Frontend {
             .default_stream_config
             .validate()
             .map_err(|e| ServiceError::invalid(e.to_string()))?;
-        let location = self.location_to_store(&name, request.location).await?;
-        // A new basin counts against the limits of the caller's token and of its issuers.
-        let tokens: Vec<_> = ctx.caller.lineage().cloned().collect();
-        let quotas = self.basin_quotas(&name, &tokens).await?;
-        let subject = Subject::basin(&name);
         let create = command::CreateBasin {
             name,
             id: BasinId(self.env.random_u128()),
             config,
             class_name,
-            location,
+            location: None,
             mode,
             now_ms: self.env.now_ms(),
         };
+        let reply = match self.clusters.account()? {
+            Some(account) => {
+                Box::pin(self.provision_in_account(ctx, &account, create, request.location)).await?
+            }
+            None => self.provision_here(ctx, create, request.location).await?,
+        };
+        self.usage.account_did(Counter::basin_provisioned(reply.outcome));
+        Ok(provisioned_basin(&reply, &self.location))
+    }
+
+    async fn provision_here(
+        &self,
+        ctx: &RequestContext,
+        mut create: command::CreateBasin,
+        location: Option<LocationName>,
+    ) -> Result<command::BasinProvisioned, ServiceError> {
+        create.location = self.location_to_store(&create.name, location).await?;
+        // A new basin counts against the limits of the caller's token and of its issuers.
+        let tokens: Vec<_> = ctx.caller.lineage().cloned().collect();
+        let quotas = self.basin_quotas(&create.name, &tokens).await?;
+        let subject = Subject::basin(&create.name);
         let noted = |reply: &command::BasinProvisioned| subject.provisioned(reply.outcome);
         let reply = match quotas {
             Some(quotas) => {
@@ -139,9 +161,7 @@ impl Frontend {
             None => self.propose(ctx, create, noted).await,
         };
         let reply = reply.inspect_err(|error| self.limits.note_failure(LimitKey::Basins, error));
-        let reply = reply.map_err(|error| change_error(&error))?;
-        self.usage.account_did(Counter::basin_provisioned(reply.outcome));
-        Ok(provisioned_basin(&reply, &self.location))
+        reply.map_err(|error| change_error(&error))
     }
 
     /// The configuration, also of a deleting basin.
@@ -199,6 +219,9 @@ impl Frontend {
             .await
             .map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::DeleteBasin);
+        if let Some(account) = self.clusters.account()? {
+            self.report_deleted_basin(&account, name).await;
+        }
         Ok(())
     }
 

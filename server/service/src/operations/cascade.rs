@@ -139,7 +139,7 @@ fn must_be_within_reach(id: &AccessTokenId, issuers: &[Issuer]) -> Result<(), Se
 }
 
 /// One event of the audit for each token.
-fn audited(step: &TokensRevoked) -> Vec<(Operation, Subject)> {
+pub(super) fn audited(step: &TokensRevoked) -> Vec<(Operation, Subject)> {
     let event = |id| (Operation::RevokeAccessToken, Subject::access_token(id));
     step.ids.iter().map(event).collect()
 }
@@ -170,6 +170,13 @@ mod tests {
         Frontend::new(ServiceParts {
             env: Env::system(),
             ttls: Ttls::new(meta.clone(), clock.clone()).0,
+            clusters: Arc::new(crate::clusters::Clusters::new(
+                meta.clone(),
+                Env::system(),
+                clock.clone(),
+                Default::default(),
+                Default::default(),
+            )),
             clock,
             meta: meta.clone(),
             channels: Channels::new(NodeId(1), meta.clone(), None),

@@ -1,35 +1,66 @@
-//! Locations: the place where basins are. A cell is one place, and its operator gives it a name.
+//! Locations: each is one cluster of the account.
 
+use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, LocationName};
+use millrace_metadata::record::account::{Cluster, Roster};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 
 use super::{Frontend, read_error};
+use crate::audit::{Detail, Subject};
+use crate::context::RequestContext;
 
 impl Frontend {
-    /// There is only one.
-    pub fn list_locations(&self) -> &[LocationName] {
+    /// `None` if this cluster is the only location.
+    async fn roster(&self) -> Result<Option<Roster>, ServiceError> {
+        if self.clusters.account()?.is_some() {
+            self.linearize().await?;
+        }
+        Ok(self.clusters.account()?.map(|it| it.roster.clone()))
+    }
+
+    pub async fn list_locations(&self) -> Result<Vec<LocationName>, ServiceError> {
         self.usage.account_did(Counter::ListLocations);
-        std::slice::from_ref(&self.location)
+        Ok(match self.roster().await? {
+            Some(roster) => roster.clusters.into_iter().map(|it| it.location).collect(),
+            None => vec![self.location.clone()],
+        })
     }
 
     /// Where basins are created that ask for no location.
-    pub fn default_location(&self) -> &LocationName {
+    pub async fn default_location(&self) -> Result<LocationName, ServiceError> {
         self.usage.account_did(Counter::GetDefaultLocation);
-        &self.location
+        Ok(self
+            .roster()
+            .await?
+            .map_or_else(|| self.location.clone(), |it| it.default_location))
     }
 
-    /// Makes it the default of new basins.
-    ///
-    /// # Errors
-    ///
-    /// If there is no such location.
-    pub fn set_default_location(&self, name: &LocationName) -> Result<&LocationName, ServiceError> {
-        if *name != self.location {
+    /// Makes it the default of new basins. Fails if there is no such location.
+    pub async fn set_default_location(
+        &self,
+        ctx: &RequestContext,
+        name: &LocationName,
+    ) -> Result<(), ServiceError> {
+        if self.clusters.account()?.is_some() {
+            let subject = Subject::default().with(Detail::Command {
+                arguments: serde_json::json!({ "location": name }),
+            });
+            let entry = self
+                .audit
+                .begin(ctx.actor(), Operation::SetDefaultLocation.as_str(), subject)
+                .await;
+            ctx.revocation.submitting();
+            let change = self.edit_roster(&[], |roster| {
+                roster.default_location = must_exist(roster, name)?.location.clone();
+                Ok(())
+            });
+            entry.around(change, ServiceError::may_have_happened).await?;
+        } else if *name != self.location {
             return Err(self.unknown(name));
         }
         self.usage.account_did(Counter::SetDefaultLocation);
-        Ok(&self.location)
+        Ok(())
     }
 
     /// What the command says that creates or changes a basin for which `asked` was asked. New basins keep the name of
@@ -63,4 +94,14 @@ impl Frontend {
             self.location
         ))
     }
+}
+
+pub(super) fn must_exist<'r>(roster: &'r Roster, name: &LocationName) -> Result<&'r Cluster, ServiceError> {
+    roster.cluster(name).ok_or_else(|| {
+        let known = Vec::from_iter(roster.clusters.iter().map(|it| it.location.as_str()));
+        ServiceError::invalid(format!(
+            "unknown location {name:?}: the locations are {}",
+            known.join(", ")
+        ))
+    })
 }

@@ -12,6 +12,7 @@
 //! - A failure says whether the request may have been applied: see [`millrace_server_base::error::ServiceError`].
 //! - `basins`, `streams` and `tokens` change the metadata; they need no channel.
 
+pub mod account;
 mod append;
 mod basins;
 mod cascade;
@@ -75,6 +76,7 @@ use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
 use crate::audit::{Audit, Subject};
+use crate::clusters::Clusters;
 use crate::context::RequestContext;
 
 pub(crate) use self::basins::page_limit;
@@ -98,6 +100,7 @@ pub struct ServiceParts {
     /// Whether channels may move to another node.
     pub in_cluster: bool,
     pub location: LocationName,
+    pub clusters: Arc<Clusters>,
     pub chunks: Arc<ChunkReader>,
     pub segments: Arc<SegmentReader>,
     pub appends: AppendLimits,

@@ -12,6 +12,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::OfBasin;
 use millrace_server_base::usage::counter::{ACCOUNT_OPERATIONS, BASIN_OPERATIONS, Counter};
 use millrace_server_base::usage::series::{Period, accumulations, stored};
+use serde::{Deserialize, Serialize};
 
 use super::{Frontend, read_error};
 
@@ -19,7 +20,7 @@ use super::{Frontend, read_error};
 const STREAMS_LOOKED_AT: usize = 16;
 
 /// When, and how finely.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked {
     /// In seconds since the Unix epoch; the end is exclusive.
     pub start: Option<u32>,
@@ -27,7 +28,7 @@ pub struct Asked {
     pub interval: Option<Interval>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountSet {
     ActiveBasins,
     AccountOps,
@@ -74,7 +75,7 @@ impl Frontend {
     }
 
     /// Of these basins. Operations of the account belong to no basin, and are told only with `totals`.
-    pub async fn account_usage(
+    pub(super) async fn cluster_usage(
         &self,
         set: AccountSet,
         asked: Asked,
@@ -103,7 +104,6 @@ impl Frontend {
             }
             AccountSet::EstimatedBillableUsage => Ok(Vec::new()),
         };
-        self.usage.account_did(Counter::AccountMetrics);
         metrics.map_err(|error| read_error(&error.into()))
     }
 

@@ -114,6 +114,10 @@ impl Exchange {
         });
     }
 
+    pub(crate) fn sent_from(&self, client: IpAddr) {
+        self.update(|state| state.source.client = client.to_canonical());
+    }
+
     pub(crate) fn lacks_token(&self) {
         self.update(|state| state.lacks_token = true);
     }

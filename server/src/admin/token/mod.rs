@@ -3,6 +3,7 @@
 pub mod args;
 
 use anyhow::Context;
+use bytes::Bytes;
 use http::Method;
 use millrace_api::access::{Expiry, Names, Operation, Scope};
 use millrace_api::json::{
@@ -13,7 +14,7 @@ use millrace_server_base::env::Env;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::args::{IssueArgs, TokenArgs, TokenCommand};
-use super::api::Api;
+use super::api::{Api, Unavailable};
 use super::endpoint::Fallback;
 use super::table::table;
 use crate::output;
@@ -57,7 +58,7 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         }
         TokenCommand::Revoke { id, cascade: true } => {
             let path = format!("{PATH}/{}?cascade=true", escaped(&id));
-            let answer = api.request(Method::DELETE, &path, Vec::new()).await?;
+            let answer = revoke(&api, &path).await?;
             anyhow::ensure!(
                 !answer.is_empty(),
                 "revoked only {id:?}: the node runs an earlier release, which does not support --cascade"
@@ -73,13 +74,32 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         }
         TokenCommand::Revoke { id, cascade: false } => {
             let path = format!("{PATH}/{}", escaped(&id));
-            api.request(Method::DELETE, &path, Vec::new()).await?;
+            let answer = revoke(&api, &path).await?;
             if as_json {
-                output::print("{}\n")?;
+                print_json(if answer.is_empty() { b"{}" } else { &answer })?;
             }
         }
     }
     Ok(())
+}
+
+/// A member cluster that cannot reach its account's home still revokes the token for itself.
+async fn revoke(api: &Api, path: &str) -> anyhow::Result<Bytes> {
+    let answer = match api.request(Method::DELETE, path, Vec::new()).await {
+        Err(error) if error.is::<Unavailable>() => {
+            let path = format!("{path}{}local=true", if path.contains('?') { '&' } else { '?' });
+            api.request(Method::DELETE, &path, Vec::new())
+                .await
+                .map_err(|_| error)?
+        }
+        answer => answer?,
+    };
+    if json::parse(&answer).is_ok_and(|it: serde_json::Value| it["pending"] == true) {
+        output::note(
+            "millrace: warning: revoked only in this cluster until the account's home is reachable; repeat the command on the other clusters\n",
+        );
+    }
+    Ok(answer)
 }
 
 fn request(asked: &IssueArgs, env: &Env) -> anyhow::Result<IssueAccessTokenRequest> {

@@ -1,4 +1,4 @@
-//! Passes the requests of `millrace token` and `millrace usage` from the cluster port to the HTTP API.
+//! Passes the requests of `millrace token`, `location` and `usage` from the cluster port to the HTTP API.
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -13,7 +13,7 @@ use super::audited::fingerprint;
 use crate::admin::{MESSAGE_BYTES_MAX, pb};
 
 /// The paths that operators may request, with everything below them.
-const PATHS: [&str; 2] = ["/v1/access-tokens", "/v1/metrics"];
+const PATHS: [&str; 4] = ["/v1/account", "/v1/locations", "/v1/access-tokens", "/v1/metrics"];
 
 /// The HTTP API as the owner of the data directory sees it: it asks for no token.
 pub struct Relay {
@@ -53,7 +53,7 @@ fn admitted(request: Request<pb::CallApiRequest>) -> Result<http::Request<Body>,
     }) = remote
     else {
         return Err(Status::failed_precondition(
-            "without TLS, the cluster port gives no access to tokens or usage: run this command on a node's \
+            "without TLS, the cluster port gives no access to tokens, locations or usage: run this command on a node's \
              machine with --data-dir, or pass --url and an access token",
         ));
     };
@@ -63,7 +63,7 @@ fn admitted(request: Request<pb::CallApiRequest>) -> Result<http::Request<Body>,
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
     };
     if !PATHS.into_iter().any(is_below) {
-        let why = format!("only {} can be requested here", PATHS.join(" and "));
+        let why = format!("only {} can be requested here", PATHS.join(", "));
         return Err(Status::invalid_argument(why));
     }
     http::Request::builder()

@@ -35,6 +35,7 @@ use millrace_server_channel::wals::Wals;
 use millrace_server_cluster::leader::Control;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_segments::cache::PageCache;
+use millrace_server_service::clusters::Clusters;
 use millrace_server_service::operations::watches::WatchStats;
 use millrace_server_stores::express::ExpressZones;
 use tokio::time::{Instant, sleep};
@@ -70,6 +71,7 @@ pub struct Sources {
     pub limits: Limits,
     pub backups: Backups,
     pub watches: WatchStats,
+    pub clusters: Arc<Clusters>,
     pub tasks: TaskRunner,
 }
 
@@ -129,6 +131,13 @@ impl Watch {
         seen.extend(trouble.map(|why| Sighting::new(&BACKUP_FAILING, why)));
         let overflow = self.of.watches.recent_overflow();
         seen.extend(overflow.map(|why| Sighting::new(&WATCH_OVERFLOW, why)));
+        seen.extend(
+            self.of
+                .clusters
+                .conditions()
+                .into_iter()
+                .map(|(rule, why)| Sighting::new(rule, why)),
+        );
         for (number, task, error) in self.of.tasks.failing() {
             let why = format!("the background task {task} keeps failing: {error}");
             seen.push(Sighting::new(&TASK_FAILING, why).of(number));

@@ -16,13 +16,14 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_server_service::access::Access;
 use millrace_server_service::operations::durable::DurableError;
 use percent_encoding::percent_decode_str;
 
 pub(crate) use self::headers::EXPOSED_HEADERS;
 use super::{App, Call, basin, links};
 use crate::web::failure::Failure;
-use crate::web::reply;
+use crate::web::{cors, reply};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableOptions {
@@ -52,7 +53,7 @@ pub(super) fn names_a_stream(path: &str) -> bool {
 }
 
 /// The basin, if the path has one, and the escaped name of the stream.
-fn split_path(path: &str) -> Option<(Option<&str>, &str)> {
+pub(super) fn split_path(path: &str) -> Option<(Option<&str>, &str)> {
     let (basin, rest) = match path.strip_prefix("/b/") {
         Some(rest) => rest.split_once('/').map(|(basin, rest)| (Some(basin), rest))?,
         None => (None, path.strip_prefix('/')?),
@@ -144,8 +145,7 @@ async fn dispatch(app: App, parts: Parts, body: Body) -> Result<Response, Failur
 }
 
 async fn admit(app: App, parts: Parts) -> Result<StreamRequest, Failure> {
-    let (in_path, name) =
-        split_path(parts.uri.path()).ok_or_else(|| Failure::unknown_path(parts.uri.path()))?;
+    let (_, name) = split_path(parts.uri.path()).ok_or_else(|| Failure::unknown_path(parts.uri.path()))?;
     let (access, of_link) = match links::credential(&parts.uri) {
         None => (app.entrance.authenticate(&parts, app.operation).await?, None),
         Some(link) if parts.method == Method::GET => {
@@ -154,9 +154,21 @@ async fn admit(app: App, parts: Parts) -> Result<StreamRequest, Failure> {
         }
         Some(_) => return Err(app.entrance.refuse_link(&parts, app.operation).into()),
     };
-    let in_host = basin::in_host(&parts, &app);
-    let named = [of_link.as_deref(), in_path, in_host.as_deref()];
-    let basin = match named.iter().find_map(|name| *name) {
+    let basin = basin_of(&app, &parts, of_link.as_deref())?;
+    Ok(StreamRequest {
+        stream: stream_name(name)?,
+        basin,
+        call: Call::new(access, &app, &parts),
+        app,
+        parts,
+    })
+}
+
+pub(super) fn basin_of(app: &App, parts: &Parts, of_link: Option<&str>) -> Result<BasinName, Failure> {
+    let in_path = split_path(parts.uri.path()).and_then(|(basin, _)| basin);
+    let in_host = basin::in_host(parts, app);
+    let named = [of_link, in_path, in_host.as_deref()];
+    Ok(match named.iter().find_map(|name| *name) {
         Some(first) if named.iter().flatten().any(|other| *other != first) => {
             return Err(Failure::bad_path(
                 "the path, the host name or the read link specify different basins",
@@ -168,14 +180,17 @@ async fn admit(app: App, parts: Parts) -> Result<StreamRequest, Failure> {
                 "the request names no basin: use /b/BASIN/v1/stream/NAME, or set default-basin on the server",
             )
         })?,
-    };
-    Ok(StreamRequest {
-        stream: stream_name(name)?,
-        basin,
-        call: Call::new(access, &app, &parts),
-        app,
-        parts,
     })
+}
+
+pub(super) fn refuse_foreign_page(access: &Access, app: &App, parts: &Parts) -> Result<(), Failure> {
+    if !access.has_token() && cors::is_from_foreign_page(&app.cors, parts) {
+        return Err(Failure::new(
+            ErrorCode::PermissionDenied,
+            "pages of this origin may not append; list it in cors-origins",
+        ));
+    }
+    Ok(())
 }
 
 impl From<DurableError> for Failure {

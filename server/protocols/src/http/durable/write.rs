@@ -11,13 +11,13 @@ use millrace_server_service::operations::durable::{Appended, DurableError, Post,
 use millrace_server_service::operations::types::CreateBasin;
 use tokio::time::timeout;
 
-use super::StreamRequest;
 use super::headers::{self, EXPECTED_SEQ, PRODUCER_EPOCH, PRODUCER_SEQ, RECEIVED_SEQ, set};
+use super::{StreamRequest, refuse_foreign_page};
 use crate::http::links::origin;
 use crate::intake::{BodyBudget, Intake};
 use crate::web::body::{self, Kind, Received};
 use crate::web::failure::Failure;
-use crate::web::{cors, reply};
+use crate::web::reply;
 
 /// An oversized body up to this length is read to its end, unless it pauses for longer than this.
 const DISCARD_BYTES_MAX: u64 = 16 << 20;
@@ -85,10 +85,17 @@ pub(super) async fn create(
         .as_ref()
         .is_err_and(|error| error.code() == Some(ErrorCode::BasinNotFound));
     if lacks_basin && app.durable.default_basin.as_ref() == Some(basin) {
-        // The protocol's clients know nothing of basins.
+        // The protocol's clients know nothing of basins. It is created in this cluster, where the request is.
+        let location = app.entrance.clusters().account()?.map(|it| it.location.clone());
         match call
             .access
-            .create_basin(basin.clone(), CreateBasin::default())
+            .create_basin(
+                basin.clone(),
+                CreateBasin {
+                    location,
+                    ..CreateBasin::default()
+                },
+            )
             .await
         {
             Err(error) if error.code() == Some(ErrorCode::PermissionDenied) => {}
@@ -115,12 +122,7 @@ pub(super) async fn append(
     body: Body,
 ) -> Result<Response, Failure> {
     let map = &request.parts.headers;
-    if !request.call.access.has_token() && cors::is_from_foreign_page(&request.app.cors, &request.parts) {
-        return Err(Failure::new(
-            ErrorCode::PermissionDenied,
-            "pages of this origin may not append; list it in cors-origins",
-        ));
-    }
+    refuse_foreign_page(&request.call.access, &request.app, &request.parts)?;
     let Received { bytes, lease: _lease } = match receive(request, budget, body).await {
         Err(full) if full.code() == Some(ErrorCode::QuotaExhausted) => {
             return Box::pin(unless_stored(request, full)).await;

@@ -1,0 +1,246 @@
+//! Forwards requests to the other clusters of an account, at most once.
+//!
+//! Both clusters authenticate the client. The protocols say where a request belongs, and `relay` moves its bytes.
+
+mod boundary;
+mod relay;
+
+use std::net::SocketAddr;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Request, Version, header};
+use axum::response::Response;
+use http_body::Body as _;
+use millrace_api::error::ErrorCode;
+use millrace_api::name::BasinName;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::extra_head_bytes;
+use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::auth::Auth;
+use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer};
+use millrace_server_service::context::RequestContext;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::boundary::Framing;
+use self::relay::Relay;
+use crate::intake::{BodyBudget, Intake};
+
+const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
+/// The state of one forwarded request.
+const REQUEST_BYTES: usize = 16 << 10;
+/// These concern only the client's connection, or the CORS policy of the node that it reached.
+const DROPPED_HEADERS: [&str; 10] = [
+    "connection",
+    "expect",
+    "host",
+    "http2-settings",
+    "keep-alive",
+    "origin",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// Where a request belongs.
+#[derive(Clone)]
+pub(crate) enum Target {
+    /// Also a malformed request, which its handler refuses.
+    Anywhere,
+    Home,
+    Basin(BasinName),
+}
+
+/// What only the first node knows of a request. It is in the extensions of a forwarded one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    pub basin: Option<BasinName>,
+    /// The scheme and host that the client used.
+    pub origin: Option<String>,
+    client: Option<SocketAddr>,
+    is_http_10: bool,
+}
+
+/// What a relay must know of a request to end it cleanly.
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub framing: Option<Framing>,
+    pub kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It changes nothing, and may wait or stream without end.
+    Read,
+    AppendSession,
+    Other,
+}
+
+/// Authenticates the cluster that has forwarded the request, if one has.
+pub(crate) async fn open_envelope(entrance: &Entrance, parts: &mut Parts) -> Result<(), ServiceError> {
+    if !parts.headers.contains_key(CREDENTIAL) {
+        return Ok(());
+    }
+    let refused = |why: String| not_applied(format!("another location refused the forwarded request: {why}"));
+    let sender = Box::pin(entrance.admit_cluster(parts))
+        .await
+        .map_err(|error| refused(error.to_string()))?;
+    let envelope = parts
+        .headers
+        .get(ENVELOPE)
+        .and_then(|it| serde_json::from_slice::<Envelope>(it.as_bytes()).ok());
+    let envelope = envelope
+        .filter(|_| !sender.is_invited)
+        .ok_or_else(|| refused(format!("invalid {ENVELOPE} header")))?;
+    if let (Some(ctx), Some(client)) = (parts.extensions.get_mut::<RequestContext>(), envelope.client) {
+        ctx.set_address(client);
+    }
+    if envelope.is_http_10 {
+        parts.version = Version::HTTP_10;
+    }
+    parts.extensions.insert(envelope);
+    Ok(())
+}
+
+/// Whether this node can serve the request without asking anybody. `target` is `None` outside the API.
+pub(crate) fn is_local(
+    entrance: &Entrance,
+    target: impl FnOnce() -> Option<Target>,
+) -> Result<bool, ServiceError> {
+    let clusters = entrance.clusters();
+    let Some(account) = clusters.account()? else {
+        return Ok(true);
+    };
+    let Some(target) = target() else { return Ok(true) };
+    must_check_tokens(&entrance.auth, account.roster.requires_tokens)?;
+    clusters.may_serve(&account)?;
+    match target {
+        Target::Anywhere => Ok(true),
+        Target::Home => Ok(account.is_home()),
+        Target::Basin(basin) => clusters.owns(&basin),
+    }
+}
+
+/// A standalone node cannot turn authentication on while it runs.
+pub(crate) fn must_check_tokens(auth: &Auth, are_required: bool) -> Result<(), ServiceError> {
+    if are_required && !auth.requires_tokens() {
+        return Err(ServiceError::new(
+            ErrorCode::Unavailable,
+            "the account now requires access tokens; restart this node with auth = tokens",
+        ));
+    }
+    Ok(())
+}
+
+/// The cluster for a request that is not known to be local. `None` if this node answers it after all.
+pub(crate) async fn destination(
+    entrance: &Entrance,
+    access: &Access,
+    target: &Target,
+    parts: &Parts,
+) -> Result<Option<Peer>, ServiceError> {
+    let (clusters, was_forwarded) = (entrance.clusters(), parts.extensions.get::<Envelope>().is_some());
+    let peer = match (target, clusters.account()?) {
+        (Target::Basin(basin), _) if access.is_in_scope(basin) => {
+            let located = clusters.locate(basin, was_forwarded).await;
+            located.map_err(|error| not_applied(format!("failed to locate basin {basin:?} ({error})")))?
+        }
+        (Target::Home, Some(account)) if !account.is_home() => {
+            Some(Peer::of(&account, &account.roster.home)?)
+        }
+        _ => None,
+    };
+    match peer {
+        Some(peer) if was_forwarded => Err(not_applied(format!(
+            "the request now belongs to location {}",
+            peer.location
+        ))),
+        peer => Ok(peer),
+    }
+}
+
+/// Returns the other cluster's response, whatever its status.
+pub(crate) async fn send(
+    entrance: &Entrance,
+    access: Access,
+    (peer, target): (Peer, Target),
+    shape: Shape,
+    origin: Option<String>,
+    request: Request<Body>,
+) -> Result<Response, ServiceError> {
+    let (mut parts, body) = request.into_parts();
+    let (basin, unsent) = match target {
+        Target::Basin(basin) => (Some(basin), ErrorCode::HotServer),
+        Target::Home | Target::Anywhere => (None, ErrorCode::Unavailable),
+    };
+    let (access, pool) = (
+        access.forwarded(basin.as_ref())?,
+        entrance.clusters().pool(&peer.url),
+    );
+    let (payer, is_complete) = (access.payer(), body.is_end_stream());
+    let intake = Intake::new(&BodyBudget::new(access.memory(), payer, &parts.extensions), body);
+    let client = RequestContext::of(&parts.extensions).address();
+    let envelope = Envelope {
+        basin,
+        origin,
+        client,
+        is_http_10: parts.version == Version::HTTP_10,
+    };
+    parts.extensions.clear();
+    for name in DROPPED_HEADERS {
+        parts.headers.remove(name);
+    }
+    if shape.framing == Some(Framing::Grpc) {
+        parts
+            .headers
+            .insert(header::TE, HeaderValue::from_static("trailers"));
+        // Its messages have been decompressed.
+        parts.headers.remove(header::CONTENT_LENGTH);
+    }
+    parts.headers.insert(CREDENTIAL, peer.credential.header());
+    parts.headers.insert(
+        ENVELOPE,
+        HeaderValue::try_from(millrace_api::json::to_vec(&envelope)).expect("names and hosts are ASCII"),
+    );
+
+    pool.forwarded.inc();
+    let opened = async {
+        let lease = pool
+            .budget
+            .of(payer)
+            .lease_now(REQUEST_BYTES + extra_head_bytes(&parts.uri, &parts.headers))?;
+        let lane = if is_complete || (shape.kind == Kind::Read && shape.framing == Some(Framing::Grpc)) {
+            Lane::Shared
+        } else {
+            Lane::Upload(payer)
+        };
+        let opened = pool.open(lane, Request::from_parts(parts, ()), is_complete).await;
+        let failed = |why| {
+            ServiceError::new(
+                unsent,
+                format!(
+                    "cannot reach location {}: {why}; nothing was applied",
+                    peer.location
+                ),
+            )
+        };
+        Ok::<_, ServiceError>((opened.map_err(failed)?, lease))
+    };
+    let (request, lease) = opened.await.inspect_err(|_| {
+        pool.failures.inc();
+    })?;
+    Relay {
+        access,
+        pool,
+        location: peer.location,
+        shape,
+        _lease: lease,
+    }
+    .start(request, (!is_complete).then_some(intake))
+    .await
+}
+
+fn not_applied(why: String) -> ServiceError {
+    ServiceError::new(ErrorCode::HotServer, format!("{why}; nothing was applied, retry"))
+}

@@ -1,0 +1,93 @@
+//! Sends gRPC calls to the cluster that they belong to. The basin is in their first message.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use millrace_api::access::Operation::*;
+use millrace_api::name::BasinName;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::framing::{HEAD_LEN, message_len};
+use millrace_server_service::access::{Access, Entrance};
+use prost::Message;
+
+use super::compression;
+use super::methods::Method;
+use crate::forward::{self, Framing, Kind, Shape, Target};
+
+/// Every request has its basin in this field, or the message that opens an append session.
+#[derive(Message)]
+struct FirstField {
+    #[prost(bytes = "bytes", tag = "1")]
+    value: Bytes,
+}
+
+/// The request's body yields whole messages.
+pub(super) async fn route(
+    entrance: &Entrance,
+    access: Access,
+    request: Request,
+    local: Next,
+) -> Result<Response, ServiceError> {
+    let (method, encoding) = (Method::of(request.uri().path()), compression::of(&request));
+    let (mut parts, mut body) = request.into_parts();
+    let target = match method.operation {
+        None | Some(CreateBasin | AccountMetrics) => Target::Anywhere,
+        Some(
+            ListBasins | IssueAccessToken | ListAccessTokens | RevokeAccessToken | ListLocations
+            | GetDefaultLocation | SetDefaultLocation,
+        ) => Target::Home,
+        Some(_) => {
+            let mut rest = body.into_data_stream().fuse();
+            let first = tokio::select! {
+                biased;
+                first = rest.next() => first,
+                () = access.drained() => return Err(ServiceError::draining()),
+            };
+            let basin = first.as_ref().and_then(|it| basin(it.as_ref().ok()?, method));
+            body = Body::from_stream(stream::iter(first).chain(rest));
+            basin.map_or(Target::Anywhere, Target::Basin)
+        }
+    };
+    if !forward::is_local(entrance, || Some(target.clone()))?
+        && let Some(peer) = Box::pin(forward::destination(entrance, &access, &target, &parts)).await?
+    {
+        let kind = match method.operation {
+            Some(Read | CheckTail) => Kind::Read,
+            _ if method.is_append_session() => Kind::AppendSession,
+            _ => Kind::Other,
+        };
+        // It also selects the encoding of the replies.
+        parts.headers.extend(
+            compression::declared(encoding, Response::default())
+                .into_parts()
+                .0
+                .headers,
+        );
+        let shape = Shape {
+            framing: Some(Framing::Grpc),
+            kind,
+        };
+        return Box::pin(forward::send(
+            entrance,
+            access,
+            (peer, target),
+            shape,
+            None,
+            Request::from_parts(parts, body),
+        ))
+        .await;
+    }
+    Ok(local.run(Request::from_parts(parts, body)).await)
+}
+
+fn basin(messages: &Bytes, method: Method) -> Option<BasinName> {
+    let message = messages.get(HEAD_LEN..HEAD_LEN + message_len(messages.first_chunk()?))?;
+    let mut field = FirstField::decode(messages.slice_ref(message)).ok()?.value;
+    if method.is_append_session() {
+        field = FirstField::decode(field).ok()?.value;
+    }
+    BasinName::new(str::from_utf8(&field).ok()?).ok()
+}

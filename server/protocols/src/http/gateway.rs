@@ -1,0 +1,234 @@
+//! Sends HTTP requests to the cluster that they belong to. It finds the basin by the handlers' own rules.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Method, Version, header};
+use axum::response::{IntoResponse, Response};
+use futures::future::{BoxFuture, Either};
+use millrace_api::error::ErrorCode;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_server_service::access::link_basin;
+use millrace_server_service::clusters::{CREDENTIAL, PEER_PATH};
+use millrace_server_service::traffic::Code;
+use percent_encoding::percent_decode_str;
+use tower::{Layer, Service, ServiceExt};
+
+use super::basin::Basin;
+use super::{App, durable, links, routes};
+use crate::forward::{self, Envelope, Framing, Kind, Shape, Target};
+use crate::web::failure::Failure;
+use crate::web::media::{self, ContentType, Protocol};
+use crate::web::{hosts, reply};
+
+/// Tells the forwarding node the error code for its metrics.
+const CODE: HeaderName = HeaderName::from_static("millrace-code");
+
+/// A layer for the routes of the client port.
+#[derive(Clone)]
+pub struct Gateway {
+    pub(super) app: Arc<App>,
+    /// See [`HttpOptions::local_domains`](crate::web::HttpOptions::local_domains).
+    pub(super) local_domains: Option<Arc<[String]>>,
+}
+
+impl Gateway {
+    /// Whether the request can go straight to its handler.
+    pub(super) fn passes(&self, request: &mut Request) -> bool {
+        if request.headers().contains_key(CREDENTIAL) {
+            return request.uri().path() == PEER_PATH;
+        }
+        let target = || {
+            let (parts, body) = std::mem::take(request).into_parts();
+            let target = self.target(&parts);
+            *request = Request::from_parts(parts, body);
+            target
+        };
+        forward::is_local(&self.app.entrance, target) == Ok(true)
+    }
+
+    /// `None` for routes that are about this cluster itself.
+    fn target(&self, parts: &Parts) -> Option<Target> {
+        let (path, link) = (parts.uri.path(), links::credential(&parts.uri));
+        let of_link = || link_basin(link?, &linked_stream(parts)?);
+        let basin = if durable::is_route(path) {
+            durable::basin_of(&self.app, parts, of_link().as_deref())
+                .ok()
+                .filter(|_| link.is_none() || of_link().is_some())
+        } else {
+            let mut segments = path.strip_prefix("/v1/")?.split('/');
+            let is_local_revocation = || {
+                parts.method == Method::DELETE
+                    && parts
+                        .uri
+                        .query()
+                        .is_some_and(|it| it.split('&').any(|pair| pair == "local=true"))
+            };
+            match (segments.next()?, segments.next(), segments.next()) {
+                ("account" | "cell", ..) => return None,
+                _ if link.is_some() => of_link(),
+                ("streams" | "imports", ..) => Basin::of(parts, &self.app).ok().map(|it| it.0),
+                // Any node can direct a creation.
+                ("basins", _, None) if matches!(parts.method, Method::POST | Method::PUT) => None,
+                ("basins" | "metrics", Some(name), _) => {
+                    BasinName::new(percent_decode_str(name).decode_utf8_lossy()).ok()
+                }
+                ("access-tokens", ..) if is_local_revocation() => None,
+                ("basins" | "access-tokens" | "locations", ..) => return Some(Target::Home),
+                _ => None,
+            }
+        };
+        Some(basin.map_or(Target::Anywhere, Target::Basin))
+    }
+
+    /// Returns the request if this cluster answers it, or else the other cluster's response.
+    async fn route(&self, request: Request) -> Result<Either<Request, Response>, Failure> {
+        let entrance = &self.app.entrance;
+        let (mut parts, body) = request.into_parts();
+        forward::open_envelope(entrance, &mut parts).await?;
+        let mut request = Request::from_parts(parts, body);
+        if let Some(domains) = &self.local_domains {
+            request = hosts::refuse_foreign(State((domains.clone(), entrance.auth.clone())), request).await?;
+        }
+        let (parts, body) = request.into_parts();
+        if forward::is_local(entrance, || self.target(&parts))? {
+            return Ok(Either::Left(Request::from_parts(parts, body)));
+        }
+        let access = match links::credential(&parts.uri).zip(linked_stream(&parts)) {
+            Some((link, stream)) => entrance.admit_link(link, &stream, &parts).await?.0,
+            None => entrance.authenticate(&parts, None).await?,
+        };
+        let target = self.target(&parts).unwrap_or(Target::Anywhere);
+        let Some(peer) = forward::destination(entrance, &access, &target, &parts).await? else {
+            return Ok(Either::Left(Request::from_parts(parts, body)));
+        };
+        if parts.method == Method::POST && durable::is_route(parts.uri.path()) {
+            durable::refuse_foreign_page(&access, &self.app, &parts)?;
+        }
+        let (shape, version, origin) = (
+            shape(&parts),
+            parts.version,
+            links::origin(&parts, self.app.has_tls),
+        );
+        let mut response = forward::send(
+            entrance,
+            access,
+            (peer, target),
+            shape,
+            origin,
+            Request::from_parts(parts, body),
+        )
+        .await?;
+        localize(&mut response, shape, version);
+        Ok(Either::Right(response))
+    }
+}
+
+/// The stream of a request that may have a read link.
+fn linked_stream(parts: &Parts) -> Option<StreamName> {
+    let path = parts.uri.path();
+    let escaped = routes::stream_of_records(path).or_else(|| Some(durable::split_path(path)?.1))?;
+    StreamName::new(percent_decode_str(escaped).decode_utf8().ok()?)
+        .ok()
+        .filter(|_| parts.method.is_safe())
+}
+
+fn shape(parts: &Parts) -> Shape {
+    let is_session = routes::stream_of_records(parts.uri.path()).is_some()
+        && media::content_type(&parts.headers) == ContentType::S2s;
+    let kind = match parts.method {
+        Method::GET | Method::HEAD => Kind::Read,
+        _ if is_session => Kind::AppendSession,
+        _ => Kind::Other,
+    };
+    Shape {
+        framing: is_session.then_some(Framing::S2s),
+        kind,
+    }
+}
+
+/// Adapts another cluster's response to the client's connection, and to this node's CORS policy.
+fn localize(response: &mut Response, shape: Shape, version: Version) {
+    *response.version_mut() = Version::default();
+    let headers = response.headers_mut();
+    for name in [
+        header::ACCESS_CONTROL_ALLOW_ORIGIN,
+        header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+        header::ACCESS_CONTROL_EXPOSE_HEADERS,
+        header::SERVER,
+    ] {
+        headers.remove(name);
+    }
+    if shape.kind == Kind::AppendSession && version < Version::HTTP_2 {
+        headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    // An nginx in front of the other cluster consumes this header.
+    if !headers.contains_key(header::CONTENT_LENGTH)
+        && (shape.framing.is_some()
+            || headers
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|it| it == media::EVENT_STREAM))
+    {
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
+    if let Some(code) = headers
+        .remove(CODE)
+        .and_then(|text| ErrorCode::ALL.iter().find(|it| text == it.as_str()))
+    {
+        response.extensions_mut().insert(Code::Api(*code));
+    }
+}
+
+impl<S> Layer<S> for Gateway {
+    type Service = Routed<S>;
+
+    fn layer(&self, local: S) -> Routed<S> {
+        Routed(self.clone(), local)
+    }
+}
+
+#[derive(Clone)]
+pub struct Routed<S>(Gateway, S);
+
+impl<S> Service<Request> for Routed<S>
+where
+    S: Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static,
+{
+    type Response = Response;
+    type Error = Infallible;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response, Infallible>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.1.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request) -> Self::Future {
+        if self.0.passes(&mut request) {
+            return Either::Left(self.1.call(request));
+        }
+        let Self(gateway, local) = self.clone();
+        // A browser's EventSource gives up for good after an error status.
+        let is_event_source = request.method() == Method::GET
+            && !durable::is_route(request.uri().path())
+            && media::read_protocol(request.headers()) == Protocol::EventStream;
+        Either::Right(Box::pin(async move {
+            let request = match gateway.route(request).await {
+                Ok(Either::Left(request)) => request,
+                Ok(Either::Right(response)) => return Ok(response),
+                Err(failure) if is_event_source && failure.is_temporary() => return Ok(failure.into_event()),
+                Err(failure) => return Ok(reply::uncached(failure.into_response())),
+            };
+            let was_forwarded = request.extensions().get::<Envelope>().is_some();
+            let mut response = local.oneshot(request).await?;
+            if let Some(&Code::Api(code)) = response.extensions().get().filter(|_| was_forwarded) {
+                response
+                    .headers_mut()
+                    .insert(CODE, HeaderValue::from_static(code.as_str()));
+            }
+            Ok(response)
+        }))
+    }
+}

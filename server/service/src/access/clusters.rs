@@ -1,0 +1,102 @@
+//! Managing the locations of an account, and requests that come from or go to its other clusters.
+
+use std::time::Duration;
+
+use http::request::Parts;
+use millrace_api::error::ErrorCode;
+use millrace_api::name::BasinName;
+use millrace_server_base::error::ServiceError;
+use tokio::time::timeout;
+
+use super::{Access, Entrance, User};
+use crate::audit::Subject;
+use crate::clusters::{Clusters, PeerCall, PeerError, Sender, unavailable};
+use crate::context::RequestContext;
+use crate::operations::account::{AccountStatus, LocationRequest, LocationResponse};
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Entrance {
+    pub fn clusters(&self) -> &Clusters {
+        &self.frontend.clusters
+    }
+
+    /// Authenticates another cluster. A request that it forwards still needs its client's token.
+    pub async fn admit_cluster(&self, request: &Parts) -> Result<Sender, PeerError> {
+        let sender = self.clusters().sender(&request.headers).await?;
+        if let Some(connection) = &RequestContext::of(&request.extensions).connection {
+            connection.set(User::Anybody);
+        }
+        Ok(sender)
+    }
+
+    pub async fn answer_peer(&self, sender: &Sender, call: PeerCall) -> Vec<u8> {
+        self.frontend.answer_peer(sender, call).await
+    }
+}
+
+impl Access {
+    pub async fn account_status(&self) -> Result<AccountStatus, ServiceError> {
+        self.see_cell()?;
+        self.frontend.account_status().await
+    }
+
+    pub fn may_change_locations(&self) -> Result<(), ServiceError> {
+        if self.ctx.caller.is_unrestricted() {
+            return self.ctx.caller.check();
+        }
+        let error = ServiceError::new(
+            ErrorCode::PermissionDenied,
+            "changing locations needs an access token with all permissions",
+        );
+        self.frontend
+            .audit
+            .refused(&self.ctx.actor(), None, Subject::default, &error);
+        Err(error)
+    }
+
+    /// `requires_tokens` describes the client port. The change continues if its client leaves or loses its token.
+    pub async fn change_locations(
+        &self,
+        request: LocationRequest,
+        requires_tokens: bool,
+    ) -> Result<LocationResponse, ServiceError> {
+        self.may_change_locations()?;
+        self.ctx.revocation.submitting();
+        self.ctx.revocation.must_finish();
+        let Self { frontend, ctx, .. } = self.clone();
+        let change =
+            tokio::spawn(async move { frontend.change_locations(&ctx, request, requires_tokens).await });
+        change.await.map_err(|_| unavailable("this node is stopping"))?
+    }
+
+    /// After a revocation: whether it holds only in this cluster so far.
+    pub async fn is_revocation_pending(&self) -> Result<bool, ServiceError> {
+        let is_member = self.frontend.clusters.account()?.is_some_and(|it| it.is_member());
+        Ok(is_member
+            && !matches!(
+                timeout(REPORT_TIMEOUT, self.frontend.report_revocations()).await,
+                Ok(Ok(()))
+            ))
+    }
+
+    /// If not, this node refuses the request without looking for the basin.
+    pub fn is_in_scope(&self, basin: &BasinName) -> bool {
+        self.ctx.caller.listed(|scope| &scope.basins).contain(basin)
+    }
+
+    /// Hands the request to another cluster, which then decides what a revocation does to it. It no longer counts as
+    /// open here, so that a slow cluster uses up only its own budget.
+    pub fn forwarded(self, basin: Option<&BasinName>) -> Result<Self, ServiceError> {
+        if self.frontend.draining() {
+            return Err(ServiceError::draining());
+        }
+        if let Some(basin) = basin {
+            self.ctx.exchange.names(basin, None);
+        }
+        self.ctx.exchange.may_wait();
+        self.ctx.revocation.submitting();
+        self.ctx.revocation.must_finish();
+        Ok(Self { _open: None, ..self })
+    }
+}

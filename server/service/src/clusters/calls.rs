@@ -1,0 +1,282 @@
+//! The calls between the clusters of an account: JSON, posted to [`PEER_PATH`] with a [`Credential`].
+//!
+//! Clusters run different releases, so fields may be added but not changed.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use http::{HeaderName, HeaderValue, Request, StatusCode, header};
+use millrace_api::access::Names;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{self, ErrorBody};
+use millrace_api::name::{AccessTokenId, BasinName, LocationName};
+use millrace_metadata::codec::{Proto, from_proto, strictly};
+use millrace_metadata::command::{BasinProvisioned, CreateBasin, MirrorAccount};
+use millrace_metadata::pb;
+use millrace_metadata::record::account::{
+    Account, ClusterSecret, DirectoryEntry, LocalRevocation, MirrorCursor, Roster, SecretHash,
+};
+use millrace_server_base::error::ServiceError;
+use prost::Message;
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::time::timeout;
+
+use super::{Clusters, Lane, unavailable};
+use crate::operations::usage::{AccountSet, Asked};
+
+pub const PEER_PATH: &str = "/v1/account/peer";
+pub const CREDENTIAL: HeaderName = HeaderName::from_static("millrace-cluster");
+const REPLY_BYTES_MAX: usize = 16 << 20;
+
+/// Each comment names the reply.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PeerCall {
+    /// [`Status`].
+    Status,
+    /// To the home: a [`MirrorAccount`], once there is a change or the wait has passed.
+    Poll {
+        cursor: Encoded<MirrorCursor>,
+        wait_ms: u64,
+    },
+    /// To the home: the name's new or existing [`DirectoryEntry`].
+    Reserve {
+        name: BasinName,
+        location: Option<LocationName>,
+        holders: Vec<AccessTokenId>,
+    },
+    /// [`BasinProvisioned`].
+    Create {
+        create: Encoded<CreateBasin>,
+        by: Option<AccessTokenId>,
+        address: Option<SocketAddr>,
+    },
+    /// To the home: nothing, once the directory shows these basins as the location has them.
+    Reconcile {
+        location: LocationName,
+        names: Vec<BasinName>,
+    },
+    /// From the home: the corrected entries.
+    Inspect(Vec<(BasinName, Option<Encoded<DirectoryEntry>>)>),
+    /// To the home: nothing.
+    Revoke(Encoded<LocalRevocation>),
+    /// The metrics of one cluster.
+    Usage {
+        set: AccountSet,
+        asked: Asked,
+        basins: Names,
+        totals: bool,
+    },
+    /// To the home, with an invitation: its roster and cursor.
+    Enroll(Enrollment),
+    /// To the home: nothing.
+    Leave,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Status {
+    pub epoch: u128,
+    pub revision: u64,
+    pub version: u32,
+    pub audit: Option<BasinName>,
+    pub has_diverged: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Enrollment {
+    /// `None` only checks whether the cluster can join.
+    pub secret_hash: Option<SecretHash>,
+    pub previous: Option<SecretHash>,
+    pub version: u32,
+    pub requires_tokens: bool,
+    pub audit: Option<BasinName>,
+    /// Those that the directory lacks, with their times of creation and deletion.
+    pub basins: Vec<(BasinName, u64, Option<u64>)>,
+}
+
+/// A value of the metadata, in its protobuf encoding and base64.
+pub struct Encoded<T>(pub T);
+
+macro_rules! encoded {
+    ($($rust:ty = $proto:ty;)*) => {$(
+        impl Serialize for Encoded<$rust> {
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                to.serialize_str(&BASE64_URL_SAFE_NO_PAD.encode(Proto::<$proto>::to_proto(&self.0).encode_to_vec()))
+            }
+        }
+
+        impl<'de> Deserialize<'de> for Encoded<$rust> {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                let bytes = BASE64_URL_SAFE_NO_PAD.decode(String::deserialize(from)?).map_err(D::Error::custom)?;
+                strictly("message", &bytes, from_proto::<$proto, _>).map(Self).map_err(D::Error::custom)
+            }
+        }
+    )*};
+}
+
+encoded! {
+    BasinProvisioned = pb::response::Provisioned;
+    CreateBasin = pb::CreateBasin;
+    DirectoryEntry = pb::DirectoryEntry;
+    LocalRevocation = pb::LocalRevocation;
+    MirrorAccount = pb::MirrorAccount;
+    MirrorCursor = pb::MirrorCursor;
+    Roster = pb::Roster;
+}
+
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum PeerError {
+    #[error("the calling cluster was removed from the account, or replaced")]
+    Removed,
+    #[error("the home lacks changes that the calling cluster has mirrored")]
+    Diverged,
+    /// Something answered that is not the expected cluster, or that does not know the caller.
+    #[error("{0}")]
+    Rejected(String),
+    #[error("{message}")]
+    Failed { code: String, message: String },
+}
+
+impl From<ServiceError> for PeerError {
+    fn from(error: ServiceError) -> Self {
+        let code = error.kind().to_owned();
+        match error {
+            ServiceError::Code { message, .. } => Self::Failed { code, message },
+            other => Self::Failed {
+                code,
+                message: other.to_string(),
+            },
+        }
+    }
+}
+
+impl From<PeerError> for ServiceError {
+    fn from(error: PeerError) -> Self {
+        let is_named =
+            |it: &&ErrorCode| matches!(&error, PeerError::Failed { code, .. } if code == it.as_str());
+        Self::new(
+            *ErrorCode::ALL
+                .iter()
+                .find(is_named)
+                .unwrap_or(&ErrorCode::Unavailable),
+            error.to_string(),
+        )
+    }
+}
+
+/// Proves who calls, and says which cluster is meant, so that a copy at the same URL does not answer for it.
+#[derive(Clone, Copy)]
+pub struct Credential {
+    pub secret: ClusterSecret,
+    pub recipient: SecretHash,
+}
+
+impl Credential {
+    pub fn parse(text: &str) -> Option<Self> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (secret, recipient) = bytes.split_first_chunk()?;
+        Some(Self {
+            secret: ClusterSecret(u128::from_be_bytes(*secret)),
+            recipient: recipient.try_into().ok()?,
+        })
+    }
+
+    pub fn reveal(&self) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode([self.secret.0.to_be_bytes(), self.recipient].concat())
+    }
+
+    pub fn header(&self) -> HeaderValue {
+        let mut value = HeaderValue::try_from(self.reveal()).expect("base64 is ASCII");
+        value.set_sensitive(true);
+        value
+    }
+}
+
+/// Another cluster, and how to call it.
+pub struct Peer {
+    pub location: LocationName,
+    pub url: String,
+    pub credential: Credential,
+}
+
+impl Peer {
+    pub fn of(account: &Account, location: &LocationName) -> Result<Self, ServiceError> {
+        let cluster = account
+            .roster
+            .cluster(location)
+            .filter(|it| !account.roster.retired.contains(&it.secret_hash));
+        let cluster = cluster
+            .ok_or_else(|| unavailable(format!("location {location} has no cluster at the moment")))?;
+        let credential = Credential {
+            secret: account.secret,
+            recipient: cluster.secret_hash,
+        };
+        Ok(Self {
+            location: location.clone(),
+            url: cluster.url.clone(),
+            credential,
+        })
+    }
+}
+
+impl Clusters {
+    /// Makes one attempt. Without a reply the error is `unavailable`, and the outcome unknown.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        peer: &Peer,
+        call: &PeerCall,
+    ) -> Result<T, PeerError> {
+        let limit = match call {
+            PeerCall::Status => Duration::from_secs(4),
+            PeerCall::Poll { wait_ms, .. } => Duration::from_millis(wait_ms + 5000),
+            _ => Duration::from_secs(15),
+        };
+        let reply = timeout(limit, self.exchange(peer, call))
+            .await
+            .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()));
+        let reply = reply.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        match reply.map_err(|why| unavailable(format!("cannot reach location {}: {why}", peer.location)))? {
+            Err(PeerError::Rejected(why)) => Err(PeerError::Rejected(format!(
+                "location {} refused the call: {why}",
+                peer.location
+            ))),
+            reply => reply,
+        }
+    }
+
+    async fn exchange(
+        &self,
+        peer: &Peer,
+        call: &PeerCall,
+    ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
+        let head = Request::post(PEER_PATH)
+            .header(CREDENTIAL, peer.credential.header())
+            .header(header::CONTENT_TYPE, "application/json");
+        let mut request = self
+            .pool(&peer.url)
+            .open(Lane::Control, head.body(())?, false)
+            .await?;
+        // An early response explains a failure to send.
+        let _ = request.body.send_data(serde_json::to_vec(call)?.into(), true);
+        let (head, mut body) = (&mut request.response).await?.into_parts();
+        let mut bytes = Vec::new();
+        while !body.is_end_stream()
+            && let Some(data) = body.data().await.transpose()?
+        {
+            body.flow_control().release_capacity(data.len())?;
+            bytes.extend_from_slice(&data);
+            if bytes.len() > REPLY_BYTES_MAX {
+                return Err("the response is too large".into());
+            }
+        }
+        if head.status != StatusCode::OK {
+            let detail = json::parse::<ErrorBody>(&bytes).map(|it| format!(": {}", it.message));
+            return Err(format!("HTTP {}{}", head.status, detail.unwrap_or_default()).into());
+        }
+        Ok(bytes)
+    }
+}

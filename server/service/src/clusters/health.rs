@@ -1,0 +1,111 @@
+//! The health conditions and metrics of an account.
+
+use std::sync::Arc;
+
+use millrace_metadata::record::account::Standing;
+use millrace_server_base::lifecycle::condition::{
+    ACCOUNT_DETACHED, BASIN_DISOWNED, HOME_UNREACHABLE, LOCATION_UNREACHABLE, Rule,
+};
+use millrace_server_base::metrics::{Registry, Samples};
+
+use super::{Clusters, Pool};
+
+/// What a leader's tasks can fail at.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Problem {
+    Mirror,
+    Reports,
+    Members,
+    Disowned,
+}
+
+impl Clusters {
+    /// `None` resolves it.
+    pub(crate) fn report(&self, problem: Problem, why: Option<String>) {
+        match why {
+            Some(why) => self.problems.lock().insert(problem, why),
+            None => self.problems.lock().remove(&problem),
+        };
+    }
+
+    pub fn conditions(&self) -> Vec<(&'static Rule, String)> {
+        let rule = |problem: &Problem| match problem {
+            Problem::Mirror | Problem::Reports => &HOME_UNREACHABLE,
+            Problem::Members => &LOCATION_UNREACHABLE,
+            Problem::Disowned => &BASIN_DISOWNED,
+        };
+        let mut found = Vec::from_iter(
+            self.problems
+                .lock()
+                .iter()
+                .map(|(problem, why)| (rule(problem), why.clone())),
+        );
+        found.dedup_by_key(|(rule, _)| rule.name);
+        found.extend(self.detachment().map(|why| (&ACCOUNT_DETACHED, why.to_owned())));
+        found
+    }
+
+    /// Why this cluster no longer follows its account.
+    pub(crate) fn detachment(&self) -> Option<&'static str> {
+        let account = self.meta.state().account().ok()??;
+        Some(match account.standing {
+            Standing::Removed => {
+                "this cluster was removed from its account or replaced, and refuses requests until it joins again or leaves"
+            }
+            Standing::Detached => {
+                "this cluster was restored or recovered, and is detached from its account until it joins again"
+            }
+            Standing::Diverged => {
+                "the account's home has lost changes that this cluster has, so mirroring has stopped; promote a member"
+            }
+            Standing::Joined if self.may_serve(&account).is_err() => {
+                "the account's home has been unreachable for longer than home-grace, so this cluster refuses requests"
+            }
+            Standing::Joined => return None,
+        })
+    }
+
+    pub fn register(self: &Arc<Self>, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.clone());
+        let help = "Changes to the account's tokens, basins and locations that this node has applied";
+        metrics.gauge_if_known("account_revision", help, |it| {
+            Some(it.account().ok()??.cursor.revision)
+        });
+        let help = "Time since this member cluster recorded contact with its home; up to a minute is normal";
+        metrics.gauge_if_known("account_sync_age_seconds", help, |it| {
+            let account = it.account().ok()?.filter(|it| it.is_member())?;
+            Some(it.sync_age(&account).as_secs())
+        });
+        let help = "Requests for another location that this node has received";
+        metrics.counters("location_requests", help, |it| {
+            it.samples(|pool| pool.forwarded.get())
+        });
+        let help = "Requests for another location that could not be forwarded, or broke off";
+        metrics.counters("location_failures", help, |it| {
+            it.samples(|pool| pool.failures.get())
+        });
+        let help = "Memory held by the requests that are being forwarded to a location";
+        metrics.gauges("location_memory_bytes", help, |it| {
+            it.samples(|pool| pool.budget.used() as u64)
+        });
+    }
+
+    fn samples(&self, read: fn(&Pool) -> u64) -> Samples<u64> {
+        let Ok(Some(account)) = self.account() else {
+            return Vec::new();
+        };
+        let others = account
+            .roster
+            .clusters
+            .iter()
+            .filter(|it| it.location != account.location);
+        others
+            .map(|it| {
+                (
+                    vec![("location", it.location.to_string())],
+                    read(&self.pool(&it.url)),
+                )
+            })
+            .collect()
+    }
+}

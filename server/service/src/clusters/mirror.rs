@@ -1,0 +1,196 @@
+//! Keeps a member's copy of the account current. Its leader long-polls the home, and any node can wait for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use millrace_metadata::command::{MirrorAccount, SetAccount};
+use millrace_metadata::record::account::{Account, Standing};
+use millrace_raft::error::MetaError;
+use millrace_server_base::error::ServiceError;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::{Clusters, Encoded, Peer, PeerCall, PeerError, Problem, Status, unavailable};
+
+const POLL_WAIT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// An idle member records its contact with the home at least this often.
+const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between two calls to the home, however many requests wait.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
+
+#[derive(Default)]
+pub(super) struct CatchUps {
+    started: AtomicU64,
+    /// The number and the result of the last one that finished.
+    last: Mutex<Option<(u64, Result<(), ServiceError>)>>,
+}
+
+impl Clusters {
+    /// Waits until this node has everything that the home had committed before the call.
+    pub(crate) async fn catch_up(&self) -> Result<(), ServiceError> {
+        let earlier = self.catch_ups.started.load(SeqCst);
+        let shared = async {
+            let mut last = self.catch_ups.last.lock().await;
+            if let Some((number, result)) = &*last
+                && *number >= earlier
+            {
+                return result.clone();
+            }
+            sleep(CATCH_UP_PAUSE).await;
+            let number = self.catch_ups.started.fetch_add(1, SeqCst);
+            let result = self.sync().await;
+            *last = Some((number, result.clone()));
+            result
+        };
+        let result = Box::pin(timeout(CATCH_UP_TIMEOUT, shared)).await;
+        result.unwrap_or_else(|_| Err(unavailable("timed out waiting for the account's home; retry")))
+    }
+
+    /// The same for one caller, who must set a timeout.
+    pub(crate) async fn sync(&self) -> Result<(), ServiceError> {
+        let mut changes = self.meta.account_changed();
+        self.meta.linearize().await.map_err(meta_error)?;
+        let Some(account) = self.account()?.filter(|it| !it.is_home()) else {
+            return Ok(());
+        };
+        if account.standing != Standing::Joined {
+            return Err(unavailable("this cluster no longer follows the account's home"));
+        }
+        let home: Status = self
+            .call(&Peer::of(&account, &account.roster.home)?, &PeerCall::Status)
+            .await?;
+        while !self
+            .account()?
+            .is_some_and(|it| it.cursor.epoch == home.epoch && it.cursor.has_reached(home.revision))
+        {
+            changes.changed().await.map_err(|_| ServiceError::draining())?;
+        }
+        Ok(())
+    }
+
+    /// Waits until this node leads a cluster whose account matches. Meanwhile it has no such `problems` to report.
+    pub(crate) async fn when_leading(
+        &self,
+        problems: &[Problem],
+        matches: fn(&Account) -> bool,
+    ) -> Arc<Account> {
+        let (mut changes, mut leadership) = (self.meta.account_changed(), self.meta.leadership());
+        loop {
+            let account = self
+                .account()
+                .ok()
+                .flatten()
+                .filter(|it| it.standing == Standing::Joined && matches(it));
+            let leads = leadership.borrow_and_update().leads;
+            if let Some(account) = account.clone().filter(|_| leads) {
+                return account;
+            }
+            for problem in problems {
+                self.report(*problem, None);
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = changes.changed() => {}
+                Ok(()) = leadership.changed(), if account.is_some() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Never returns.
+    pub async fn mirror(self: Arc<Self>) {
+        loop {
+            let account = self.when_leading(&[Problem::Mirror], Account::is_member).await;
+            let polled = tokio::select! {
+                biased;
+                polled = self.poll(&account) => polled,
+                () = self.rejoined(&account) => continue,
+            };
+            let home = &account.roster.home;
+            self.report(
+                Problem::Mirror,
+                polled
+                    .as_ref()
+                    .err()
+                    .map(|error| format!("failed to mirror the account from {home}: {error}")),
+            );
+            if let Err(error) = polled {
+                self.heed(&account, &error).await;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Resolves when the cluster has another secret, or none.
+    async fn rejoined(&self, account: &Account) {
+        let mut changes = self.meta.account_changed();
+        while !matches!(self.account(), Ok(now) if now.as_ref().map(|it| it.secret) != Some(account.secret)) {
+            changes.changed().await.expect("the metadata outlives this");
+        }
+    }
+
+    async fn poll(&self, account: &Account) -> Result<(), PeerError> {
+        let interval = SYNC_INTERVAL_MAX.min(self.options.home_grace / 8);
+        let now_ms = self.now_ms();
+        // Also when the recorded time is ahead, after a clock was corrected.
+        let is_due = Duration::from_millis(now_ms.abs_diff(account.synced_at_ms)) >= interval;
+        let wait_ms = if is_due {
+            0
+        } else {
+            POLL_WAIT.min(interval).as_millis() as u64
+        };
+        let call = PeerCall::Poll {
+            cursor: Encoded(account.cursor.clone()),
+            wait_ms,
+        };
+        let Encoded::<MirrorAccount>(reply) = self
+            .call(&Peer::of(account, &account.roster.home)?, &call)
+            .await?;
+        if is_due || reply.cursor != account.cursor {
+            self.meta
+                .propose(MirrorAccount { now_ms, ..reply })
+                .await
+                .map_err(meta_error)?;
+        }
+        Ok(())
+    }
+
+    /// Records that this cluster was removed or has diverged, if another one says so.
+    pub(crate) async fn heed(&self, account: &Account, error: &PeerError) {
+        let standing = match error {
+            PeerError::Removed => Standing::Removed,
+            PeerError::Diverged => Standing::Diverged,
+            PeerError::Rejected(_) | PeerError::Failed { .. } => return,
+        };
+        let Some(now) = self
+            .account()
+            .ok()
+            .flatten()
+            .filter(|it| it.secret == account.secret)
+        else {
+            return;
+        };
+        let expected = Box::new(Account::clone(&now));
+        let account = Box::new(Account {
+            standing,
+            ..*expected.clone()
+        });
+        if let Err(error) = self
+            .meta
+            .propose(SetAccount {
+                expected: Some(expected),
+                account,
+            })
+            .await
+        {
+            tracing::warn!(%error, ?standing, "failed to record this cluster's state in its account; will retry");
+        }
+    }
+}
+
+fn meta_error(error: MetaError) -> ServiceError {
+    unavailable(error.to_string())
+}

@@ -1,0 +1,503 @@
+//! Joining an account. The home issues a single-use code, which the joining cluster exchanges for a secret of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use http::Uri;
+use millrace_api::name::{BasinName, LocationName};
+use millrace_api::printable;
+use millrace_metadata::codec::DecodeError;
+use millrace_metadata::command::{DirectoryChange, MirrorAccount};
+use millrace_metadata::record::account::{
+    Account, Cluster, ClusterSecret, DirectoryEntry, Invitation, MirrorCursor, Roster, Standing,
+};
+use millrace_metadata::state::table::{AccessTokens, Directory, Table};
+use millrace_metadata::version::Version;
+use millrace_server_base::error::ServiceError;
+
+use super::locations::must_stay_off;
+use super::{Effect, LocationResponse};
+use crate::clusters::{Credential, Encoded, Enrollment, Peer, PeerCall, PeerError, Sender, Status, storage};
+use crate::operations::Frontend;
+
+const CODE_PREFIX: &str = "millrace_join_";
+const CODE_LIFETIME_MS: u64 = 24 * 3600 * 1000;
+const LOCATIONS_MAX: usize = 64;
+/// One command claims all their names.
+const NEW_BASINS_MAX: usize = 40_000;
+const URL_LEN_MAX: usize = 300;
+
+type Enrolled = (Encoded<Roster>, Encoded<MirrorCursor>);
+
+impl Frontend {
+    /// Founds an account if this cluster has none.
+    pub(super) async fn invite(
+        &self,
+        location: LocationName,
+        url: &str,
+        home_url: Option<&str>,
+        plain: bool,
+        requires_tokens: bool,
+    ) -> Result<LocationResponse, ServiceError> {
+        let (url, home_url) = (
+            checked_url(url, plain)?,
+            home_url.map(|it| checked_url(it, plain)).transpose()?,
+        );
+        let (secret, now_ms) = (ClusterSecret(self.env.random_u128()), self.clusters.now_ms());
+        let invitation = Invitation {
+            location: location.clone(),
+            url,
+            secret_hash: secret.hash(),
+            expires_at_ms: now_ms + CODE_LIFETIME_MS,
+        };
+        let edit =
+            |roster: &mut Roster| add_invitation(roster, invitation.clone(), home_url.as_deref(), now_ms);
+        if self.latest_account().await?.is_none() {
+            let why =
+                "the first location needs --home-url: the URL at which the other clusters reach this one";
+            let mut founded = self.new_account(
+                home_url.clone().ok_or_else(|| ServiceError::invalid(why))?,
+                requires_tokens,
+            )?;
+            edit(&mut founded.roster)?;
+            self.replace_account(|now| now.is_none().then(|| founded.clone()))
+                .await?;
+        }
+        self.edit_roster(&[], edit).await?;
+        let account = self.latest_home().await?;
+        let home = Peer::of(&account, &account.location)?;
+        let text = format!(
+            "{location} {} {} {}",
+            home.location,
+            home.url,
+            Credential {
+                secret,
+                ..home.credential
+            }
+            .reveal()
+        );
+        let code = Some(format!("{CODE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(text)));
+        Ok(LocationResponse {
+            applied: true,
+            code,
+            ..LocationResponse::default()
+        })
+    }
+
+    fn new_account(&self, url: String, requires_tokens: bool) -> Result<Account, ServiceError> {
+        let (location, secret) = (self.location.clone(), ClusterSecret(self.env.random_u128()));
+        let version = self.meta.state().version().map_err(storage)?;
+        let roster = Roster {
+            serial: 0,
+            home: location.clone(),
+            default_location: location.clone(),
+            requires_tokens,
+            clusters: vec![Cluster {
+                location: location.clone(),
+                url,
+                secret_hash: secret.hash(),
+                version,
+                audit: self.audit.basin(),
+                must_rejoin: false,
+            }],
+            invitations: Vec::new(),
+            retired: Vec::new(),
+            changes_kept: self.clusters.options.changes_kept,
+        };
+        let cursor = MirrorCursor {
+            epoch: self.env.random_u128(),
+            ..MirrorCursor::default()
+        };
+        Ok(Account {
+            location,
+            secret,
+            standing: Standing::Joined,
+            roster,
+            cursor,
+            synced_at_ms: 0,
+            names_freed: 0,
+        })
+    }
+
+    /// The home's part of joining.
+    pub(super) async fn enroll(
+        &self,
+        sender: &Sender,
+        joining: Enrollment,
+    ) -> Result<Enrolled, ServiceError> {
+        let (roster, location) = (&self.latest_home().await?.roster, &sender.location);
+        if joining.requires_tokens != roster.requires_tokens {
+            let open = if roster.requires_tokens {
+                "the joining cluster"
+            } else {
+                "the home"
+            };
+            return Err(ServiceError::invalid(format!(
+                "all clusters of an account need the same auth; set auth = tokens on {open}"
+            )));
+        }
+        let holder = roster.cluster(location).map(|it| it.secret_hash);
+        if holder.is_some()
+            && holder != joining.previous
+            && self.ask::<Status>(location, PeerCall::Status).await.is_ok()
+        {
+            return Err(ServiceError::invalid(format!(
+                "another cluster is running as location {location}; stop it first"
+            )));
+        }
+        if let Some(secret_hash) = joining.secret_hash {
+            let claim = |(name, created_at_ms, deleted_at_ms)| {
+                let entry = DirectoryEntry {
+                    location: location.clone(),
+                    id: self.env.random_u128(),
+                    holders: Vec::new(),
+                    created_at_ms: Some(created_at_ms),
+                    deleted_at_ms,
+                };
+                DirectoryChange {
+                    name,
+                    before: None,
+                    after: Some(entry),
+                }
+            };
+            let claims = Vec::from_iter(joining.basins.into_iter().map(claim));
+            self.edit_roster(&claims, |roster| {
+                let invitation = roster
+                    .invitations
+                    .iter()
+                    .find(|it| it.secret_hash == sender.secret_hash);
+                let url = invitation
+                    .ok_or_else(|| ServiceError::invalid("the join code has been used"))?
+                    .url
+                    .clone();
+                roster.insert(Cluster {
+                    location: location.clone(),
+                    url,
+                    secret_hash,
+                    version: Version(joining.version),
+                    audit: joining.audit.clone(),
+                    must_rejoin: false,
+                });
+                Ok(())
+            })
+            .await?;
+        }
+        let home = self.connected_account()?;
+        Ok((
+            Encoded(home.roster.clone()),
+            Encoded(MirrorCursor {
+                copy_after: Some(Vec::new()),
+                ..home.cursor.clone()
+            }),
+        ))
+    }
+
+    pub(super) async fn join(
+        &self,
+        code: &str,
+        requires_tokens: bool,
+        confirm: bool,
+    ) -> Result<LocationResponse, ServiceError> {
+        let invalid = || {
+            ServiceError::invalid(
+                "invalid join code; pass the whole line that the home printed when the location was added",
+            )
+        };
+        let (location, home) = parse_code(code).ok_or_else(invalid)?;
+        let before = self.latest_account().await?;
+        let previous = before.as_ref().map(|it| it.secret.hash());
+        if previous == Some(home.credential.recipient) {
+            return Err(ServiceError::invalid(format!(
+                "this cluster is the home; run this on the cluster of location {location}"
+            )));
+        }
+        let own = before.as_ref().map_or(&self.location, |it| &it.location);
+        if *own != location {
+            let remedy = if before.is_some() {
+                "leave its account".to_owned()
+            } else {
+                format!("restart its nodes with location = \"{location}\"")
+            };
+            return Err(ServiceError::invalid(format!(
+                "the code is for location {location}, but this cluster is {own}; use a code for {own}, or {remedy}"
+            )));
+        }
+        let version = self.meta.state().version().map_err(storage)?.0;
+        let mut enrollment = Enrollment {
+            secret_hash: None,
+            previous,
+            version,
+            requires_tokens,
+            audit: self.audit.basin(),
+            basins: Vec::new(),
+        };
+        let (Encoded(roster), Encoded(cursor)): Enrolled = self
+            .clusters
+            .call(&home, &PeerCall::Enroll(enrollment.clone()))
+            .await?;
+        let holder = roster.cluster(&location).map(|it| it.secret_hash);
+        if before
+            .as_ref()
+            .is_some_and(|it| it.is_home() && it.roster.clusters.len() > 1)
+            && holder != previous
+        {
+            return Err(ServiceError::invalid(
+                "this cluster is the home of other clusters; they must leave or be removed first",
+            ));
+        }
+        let (mut effects, directory) = self.compare_tokens(&home, cursor, before.is_some()).await?;
+        effects.extend(self.compare_basins(&location, directory, before.is_some(), &mut enrollment)?);
+        effects.push(must_stay_off().of(holder.filter(|_| holder != previous).map(|_| &location)));
+        let left = before
+            .as_ref()
+            .filter(|it| it.is_member() && it.roster.home != home.location)
+            .map(|it| &it.roster.home);
+        effects.push(Effect::new("home_changes", "homes that this cluster stops following").of(left));
+        let mut response = LocationResponse::decide(effects, confirm);
+        if !response.applied {
+            return Ok(response);
+        }
+
+        let secret = ClusterSecret(self.env.random_u128());
+        enrollment.secret_hash = Some(secret.hash());
+        let (Encoded(roster), Encoded(cursor)): Enrolled =
+            self.clusters.call(&home, &PeerCall::Enroll(enrollment)).await?;
+        let account = Account {
+            location: location.clone(),
+            secret,
+            standing: Standing::Joined,
+            roster,
+            cursor,
+            synced_at_ms: self.clusters.now_ms(),
+            names_freed: 0,
+        };
+        self.replace_account(|now| now.is_none_or(|it| it.secret != secret).then(|| account.clone()))
+            .await?;
+        if let Err(error) = self.wait_for_mirror().await {
+            response.warnings.push(format!(
+                "the account's tokens and basin names are still being copied ({error})"
+            ));
+        }
+        if let Err(error) = self
+            .ask_home::<()>(PeerCall::Reconcile {
+                location,
+                names: Vec::new(),
+            })
+            .await
+        {
+            response.warnings.push(format!("the home failed to call this cluster ({error}); if the URL is wrong, add the location and join again"));
+        }
+        Ok(response)
+    }
+
+    /// Reads all of the home's rows. Returns how this cluster's tokens would change, and the directory.
+    async fn compare_tokens(
+        &self,
+        home: &Peer,
+        mut cursor: MirrorCursor,
+        is_rejoining: bool,
+    ) -> Result<(Vec<Effect>, BTreeMap<BasinName, LocationName>), PeerError> {
+        let mut gained = Effect::new(
+            "tokens_gained",
+            "access tokens that become valid here, and may have been revoked if the home has lost changes",
+        );
+        let (mut shared, mut directory) = (BTreeSet::new(), BTreeMap::new());
+        let unreadable = |error: DecodeError| {
+            ServiceError::invalid(format!(
+                "failed to read the account; upgrade this cluster: {error}"
+            ))
+        };
+        while cursor.copy_after.is_some() {
+            let Encoded::<MirrorAccount>(reply) = self
+                .clusters
+                .call(
+                    home,
+                    &PeerCall::Poll {
+                        cursor: Encoded(cursor),
+                        wait_ms: 0,
+                    },
+                )
+                .await?;
+            cursor = reply.cursor;
+            for row in reply.page.into_iter().flat_map(|it| it.rows) {
+                let value = row.value.unwrap_or_default();
+                if let Ok(name) = Directory::parse_key(&row.key) {
+                    directory.insert(
+                        name.clone(),
+                        Directory::decode(&name, &value).map_err(unreadable)?.location,
+                    );
+                    continue;
+                }
+                let token = AccessTokens::parse_key(&row.key)
+                    .and_then(|key| AccessTokens::decode(&key, &value))
+                    .map_err(unreadable)?;
+                if self
+                    .meta
+                    .state()
+                    .access_token_like(&token.secret_hash)
+                    .map_err(storage)?
+                    .is_some()
+                {
+                    shared.insert(token.secret_hash);
+                } else if is_rejoining && !token.is_over(self.clusters.now_ms()) {
+                    gained.add(&token.id);
+                }
+            }
+        }
+        Ok((
+            vec![
+                self.lost_tokens(|it| !shared.contains(&it.secret_hash)).await?,
+                gained,
+            ],
+            directory,
+        ))
+    }
+
+    /// Adds the basins that the directory lacks to the enrollment, and refuses names that other locations have.
+    fn compare_basins(
+        &self,
+        location: &LocationName,
+        mut directory: BTreeMap<BasinName, LocationName>,
+        is_rejoining: bool,
+        enrollment: &mut Enrollment,
+    ) -> Result<[Effect; 2], ServiceError> {
+        let (mut clashes, mut after, mut has_more) = (Vec::new(), String::new(), true);
+        while has_more {
+            let page = self.meta.state().list_basins("", &after, 0).map_err(storage)?;
+            has_more = page.has_more;
+            for basin in page.items {
+                after = basin.name.to_string();
+                match directory.remove(&basin.name) {
+                    None => enrollment
+                        .basins
+                        .push((basin.name, basin.created_at_ms, basin.deleted_at_ms)),
+                    Some(holder) if holder != *location => clashes.push(format!("{} ({holder})", basin.name)),
+                    Some(_) => {}
+                }
+            }
+        }
+        if !clashes.is_empty() {
+            return Err(ServiceError::invalid(format!(
+                "other locations have {} of this cluster's basin names; copy those basins to new names and delete them first: {}",
+                clashes.len(),
+                clashes[..clashes.len().min(10)].join(", ")
+            )));
+        }
+        if enrollment.basins.len() > NEW_BASINS_MAX {
+            return Err(ServiceError::invalid(format!(
+                "a joining cluster can bring at most {NEW_BASINS_MAX} basins (got {})",
+                enrollment.basins.len()
+            )));
+        }
+        directory.retain(|_, holder| holder == location);
+        let added = enrollment
+            .basins
+            .iter()
+            .map(|(name, ..)| name)
+            .filter(|_| is_rejoining);
+        Ok([
+            Effect::new(
+                "names_freed",
+                "basins of this location that this cluster lacks, whose names are freed",
+            )
+            .of(directory.keys()),
+            Effect::new(
+                "basins_added",
+                "basins that are added to the account, and may have been deleted before",
+            )
+            .of(added),
+        ])
+    }
+}
+
+fn add_invitation(
+    roster: &mut Roster,
+    invitation: Invitation,
+    home_url: Option<&str>,
+    now_ms: u64,
+) -> Result<(), ServiceError> {
+    if invitation.location == roster.home {
+        return Err(ServiceError::invalid(format!(
+            "{} is the home's own location; give the other cluster another name",
+            roster.home
+        )));
+    }
+    for cluster in &mut roster.clusters {
+        if let Some(url) = home_url.filter(|_| cluster.location == roster.home) {
+            cluster.url = url.into();
+        }
+        if cluster.url == invitation.url && cluster.location != invitation.location {
+            return Err(ServiceError::invalid(format!(
+                "{} is the URL of location {}",
+                cluster.url, cluster.location
+            )));
+        }
+    }
+    roster
+        .invitations
+        .retain(|it| it.location != invitation.location && it.expires_at_ms > now_ms);
+    roster.invitations.push(invitation);
+    let new = roster
+        .invitations
+        .iter()
+        .filter(|it| roster.cluster(&it.location).is_none());
+    if roster.clusters.len() + new.count() > LOCATIONS_MAX {
+        return Err(ServiceError::invalid(format!(
+            "an account can have at most {LOCATIONS_MAX} locations"
+        )));
+    }
+    Ok(())
+}
+
+/// The invited location, and the home.
+fn parse_code(code: &str) -> Option<(LocationName, Peer)> {
+    let bytes = BASE64_URL_SAFE_NO_PAD
+        .decode(code.trim().strip_prefix(CODE_PREFIX)?)
+        .ok()?;
+    let mut words = str::from_utf8(&bytes).ok()?.splitn(4, ' ');
+    let (invited, location) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let (url, credential) = (
+        checked_url(words.next()?, true).ok()?,
+        Credential::parse(words.next()?)?,
+    );
+    Some((
+        invited,
+        Peer {
+            location,
+            url,
+            credential,
+        },
+    ))
+}
+
+/// Returns `scheme://host[:port]`.
+fn checked_url(given: &str, plain: bool) -> Result<String, ServiceError> {
+    let text = given.trim_end_matches('/').to_ascii_lowercase();
+    let is_bare = |url: &Uri| {
+        let port = url.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+        let host = url.host().unwrap_or_default();
+        !host.is_empty()
+            && ["http", "https"]
+                .iter()
+                .any(|scheme| text == format!("{scheme}://{host}{port}"))
+    };
+    let Some(url) = Uri::try_from(&text)
+        .ok()
+        .filter(|url| text.len() <= URL_LEN_MAX && is_bare(url))
+    else {
+        return Err(ServiceError::invalid(format!(
+            "a cluster's URL must be https://HOST[:PORT], without a path (got {:?})",
+            printable::without_userinfo(given)
+        )));
+    };
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+    if url.scheme_str() == Some("http") && !is_loopback && !plain {
+        return Err(ServiceError::invalid(format!(
+            "{text} would receive tokens and keys unencrypted; use https://, or pass --plain on a trusted network"
+        )));
+    }
+    Ok(text)
+}

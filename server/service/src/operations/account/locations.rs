@@ -1,0 +1,417 @@
+//! What operators do with the locations of an account, except joining.
+
+use std::collections::BTreeMap;
+
+use millrace_api::json::Rfc3339;
+use millrace_api::name::{BasinName, LocationName};
+use millrace_metadata::command::LeaveAccount;
+use millrace_metadata::record::AccessTokenRecord;
+use millrace_metadata::record::account::{Account, Cluster, ClusterSecret, MirrorCursor, Standing};
+use millrace_metadata::version::Feature;
+use millrace_server_base::error::ServiceError;
+use serde_json::json;
+use tokio::task::yield_now;
+
+use super::{
+    AccountStatus, Effect, LocationAction, LocationRequest, LocationResponse, LocationStatus, NO_ACCOUNT,
+};
+use crate::audit::{Detail, Subject};
+use crate::clusters::{Peer, PeerCall, PeerError, Sender, Status, storage, unavailable};
+use crate::context::RequestContext;
+use crate::operations::Frontend;
+use crate::operations::locations::must_exist;
+use crate::operations::quotas::needs_feature;
+
+impl Frontend {
+    pub async fn change_locations(
+        &self,
+        ctx: &RequestContext,
+        request: LocationRequest,
+        requires_tokens: bool,
+    ) -> Result<LocationResponse, ServiceError> {
+        self.admit()?;
+        if !self.has_feature(Feature::Locations).await? {
+            return Err(ServiceError::invalid(needs_feature(
+                "joining clusters",
+                Feature::Locations,
+            )));
+        }
+        let (operation, arguments) = match &request.action {
+            LocationAction::Add { location, url, .. } => {
+                ("add-location", json!({ "location": location, "url": url }))
+            }
+            LocationAction::Remove { location } => ("remove-location", json!({ "location": location })),
+            LocationAction::Join { .. } => ("join-account", json!({})),
+            LocationAction::Leave => ("leave-account", json!({})),
+            LocationAction::Promote => ("promote-location", json!({})),
+        };
+        let change = async {
+            let result = match request.action {
+                LocationAction::Add {
+                    location,
+                    url,
+                    home_url,
+                    plain,
+                } => {
+                    self.invite(location, &url, home_url.as_deref(), plain, requires_tokens)
+                        .await
+                }
+                LocationAction::Join { code } => self.join(&code, requires_tokens, request.confirm).await,
+                LocationAction::Remove { location } => self.remove_location(&location, request.confirm).await,
+                LocationAction::Leave => self.leave_account(request.confirm).await,
+                LocationAction::Promote => self.promote(request.confirm).await,
+            };
+            // The audit log leaves out a preview, as it does a refusal.
+            if result.as_ref().is_ok_and(|it| it.applied) {
+                Ok(result)
+            } else {
+                Err(result)
+            }
+        };
+        let entry = self
+            .audit
+            .begin(
+                ctx.actor(),
+                operation,
+                Subject::default().with(Detail::Command { arguments }),
+            )
+            .await;
+        let (Ok(result) | Err(result)) = entry
+            .around(change, |it| {
+                it.as_ref().is_err_and(ServiceError::may_have_happened)
+            })
+            .await;
+        result
+    }
+
+    pub async fn account_status(&self) -> Result<AccountStatus, ServiceError> {
+        let mut status = AccountStatus {
+            location: self.location.clone(),
+            problem: None,
+            basin_domain: None,
+            locations: Vec::new(),
+        };
+        let Some(account) = self.latest_account().await? else {
+            return Ok(status);
+        };
+        (status.location, status.problem) = (
+            account.location.clone(),
+            self.clusters.detachment().map(str::to_owned),
+        );
+        let (roster, mut basins) = (&account.roster, self.basins_by_location().await?);
+        let blank = |name: &LocationName, url: &str, role: &str| LocationStatus {
+            name: name.clone(),
+            url: url.into(),
+            role: role.into(),
+            is_default: false,
+            revision: None,
+            problem: None,
+            basins: Vec::new(),
+        };
+        for (cluster, answer) in roster.clusters.iter().zip(self.statuses(&account).await) {
+            status.locations.push(LocationStatus {
+                is_default: cluster.location == roster.default_location,
+                revision: answer.as_ref().ok().map(|it| it.revision),
+                problem: answer
+                    .err()
+                    .map(|error| error.to_string())
+                    .or(cluster.must_rejoin.then(|| "it must join again".into())),
+                basins: basins.remove(&cluster.location).unwrap_or_default(),
+                ..blank(
+                    &cluster.location,
+                    &cluster.url,
+                    if cluster.location == roster.home {
+                        "home"
+                    } else {
+                        "member"
+                    },
+                )
+            });
+        }
+        let invited = roster
+            .invitations
+            .iter()
+            .filter(|it| it.expires_at_ms > self.clusters.now_ms());
+        status
+            .locations
+            .extend(invited.map(|it| blank(&it.location, &it.url, "invited")));
+        Ok(status)
+    }
+
+    async fn basins_by_location(&self) -> Result<BTreeMap<LocationName, Vec<BasinName>>, ServiceError> {
+        let (mut basins, mut after) = (BTreeMap::<_, Vec<_>>::new(), String::new());
+        loop {
+            let page = self.meta.state().list_directory("", &after, 0).map_err(storage)?;
+            for (name, entry) in page.items {
+                after = name.to_string();
+                basins.entry(entry.location).or_default().push(name);
+            }
+            if !page.has_more {
+                return Ok(basins);
+            }
+            yield_now().await;
+        }
+    }
+
+    /// This cluster's valid tokens that match.
+    pub(super) async fn lost_tokens(
+        &self,
+        is_lost: impl Fn(&AccessTokenRecord) -> bool,
+    ) -> Result<Effect, ServiceError> {
+        let (mut lost, mut after) = (
+            Effect::new("tokens_lost", "access tokens that stop working on this cluster"),
+            String::new(),
+        );
+        loop {
+            let page = self
+                .meta
+                .state()
+                .at_once(|view| view.list_access_tokens("", &after, 0))
+                .map_err(storage)?;
+            for token in page.items {
+                if !token.is_over(self.clusters.now_ms()) && is_lost(&token) {
+                    lost.add(&token.id);
+                }
+                after = token.id.to_string();
+            }
+            if !page.has_more {
+                return Ok(lost);
+            }
+            yield_now().await;
+        }
+    }
+
+    async fn freed_names(&self, location: &LocationName) -> Result<Effect, ServiceError> {
+        let effect = Effect::new(
+            "names_freed",
+            "basins that leave the account, which frees their names but deletes no data",
+        );
+        Ok(effect.of(self
+            .basins_by_location()
+            .await?
+            .remove(location)
+            .unwrap_or_default()))
+    }
+
+    async fn remove_location(
+        &self,
+        location: &LocationName,
+        confirm: bool,
+    ) -> Result<LocationResponse, ServiceError> {
+        let roster = &self.latest_home().await?.roster;
+        let secret = roster.cluster(location).map(|it| it.secret_hash);
+        if roster.invitations.iter().all(|it| it.location != *location) {
+            must_exist(roster, location)?;
+        }
+        if *location == roster.home || self.ask::<Status>(location, PeerCall::Status).await.is_ok() {
+            return Err(ServiceError::invalid(format!(
+                "location {location} is running; run `millrace location leave` on it, or stop it first"
+            )));
+        }
+        let response = LocationResponse::decide(
+            [
+                must_stay_off().of(secret.map(|_| location)),
+                self.freed_names(location).await?,
+            ],
+            confirm,
+        );
+        if response.applied {
+            self.edit_roster(&[], |roster| {
+                if roster
+                    .cluster(location)
+                    .is_some_and(|it| Some(it.secret_hash) != secret)
+                {
+                    return Err(ServiceError::invalid(format!(
+                        "a cluster has just joined as {location}"
+                    )));
+                }
+                roster.remove(location);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(response)
+    }
+
+    async fn leave_account(&self, confirm: bool) -> Result<LocationResponse, ServiceError> {
+        let account = self
+            .latest_account()
+            .await?
+            .ok_or_else(|| ServiceError::invalid(NO_ACCOUNT))?;
+        let (location, home) = (&account.location, &account.roster.home);
+        if account.is_home() && account.roster.clusters.len() > 1 {
+            return Err(ServiceError::invalid(
+                "the home cannot leave while it has members; remove them, or stop it and promote one",
+            ));
+        }
+        let tells_home = account.is_connected() && home != location;
+        let revocations = self.meta.state().local_revocations(usize::MAX).map_err(storage)?;
+        let mut effects = vec![
+            Effect::new("location_leaves", "locations that leave the account").of([location]),
+            self.lost_tokens(|_| home != location).await?,
+            Effect::new(
+                "revocations_lost",
+                "access tokens that were revoked only here, and stay valid elsewhere",
+            )
+            .of(revocations.iter().map(|it| &it.token.id)),
+        ];
+        if tells_home {
+            effects.push(self.freed_names(location).await?);
+        }
+        let mut response = LocationResponse::decide(effects, confirm);
+        if !response.applied {
+            return Ok(response);
+        }
+        while self
+            .latest_account()
+            .await?
+            .is_some_and(|it| it.secret == account.secret)
+        {
+            self.commit(LeaveAccount {
+                secret_hash: account.secret.hash(),
+            })
+            .await?;
+        }
+        if tells_home
+            && let Err(error) = self
+                .clusters
+                .call::<()>(&Peer::of(&account, home)?, &PeerCall::Leave)
+                .await
+        {
+            response.warnings.push(format!(
+                "the home still lists this cluster ({error}); run `millrace location remove {location}` there"
+            ));
+        }
+        if home != location && account.roster.requires_tokens {
+            response.warnings.push(
+                "this cluster has no access tokens now; run `millrace token issue admin` on one of its nodes"
+                    .into(),
+            );
+        }
+        Ok(response)
+    }
+
+    /// Removes a member that has left, once its URL confirms that.
+    pub(super) async fn release_member(&self, sender: &Sender) -> Result<(), ServiceError> {
+        if !matches!(
+            self.ask::<Status>(&sender.location, PeerCall::Status).await,
+            Err(PeerError::Rejected(_))
+        ) {
+            return Err(unavailable(
+                "the cluster at its URL did not confirm that it has left",
+            ));
+        }
+        self.edit_roster(&[], |roster| {
+            if roster.holder(&sender.secret_hash).is_some() {
+                roster.remove(&sender.location);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn promote(&self, confirm: bool) -> Result<LocationResponse, ServiceError> {
+        let account = self
+            .latest_account()
+            .await?
+            .ok_or_else(|| ServiceError::invalid(NO_ACCOUNT))?;
+        let refusal = match account.standing {
+            _ if account.is_home() => Some("this cluster is the home already"),
+            Standing::Removed => self.clusters.detachment(),
+            _ => account
+                .cursor
+                .copy_after
+                .as_ref()
+                .map(|_| "this cluster has only a part of the account; promote another"),
+        };
+        if let Some(why) = refusal {
+            return Err(ServiceError::invalid(why));
+        }
+        let home = &account.roster.home;
+        let since = if account.is_connected() {
+            Rfc3339(account.synced_at_ms).to_string()
+        } else {
+            "the restored state".into()
+        };
+        let lost = Effect::new("changes_lost", format!("homes whose new tokens, revocations and basin names may be lost if they are later than {since}")).of([home]);
+        let mut ahead = Effect::new(
+            "locations_ahead",
+            "locations that have mirrored more, and should be promoted instead",
+        );
+        let mut rejoining = Effect::new(
+            "locations_rejoin",
+            "locations that must join again before any basin can be created",
+        );
+        for (cluster, status) in account.roster.clusters.iter().zip(self.statuses(&account).await) {
+            let name = &cluster.location;
+            match status {
+                Ok(_) if name == home && account.standing == Standing::Joined => {
+                    return Err(ServiceError::invalid(format!(
+                        "the home, location {home}, is running; stop it first"
+                    )));
+                }
+                _ if name == home || *name == account.location => continue,
+                Ok(status) if status.epoch != account.cursor.epoch => {
+                    return Err(ServiceError::invalid(format!(
+                        "location {name} was promoted or follows another home; join that home instead"
+                    )));
+                }
+                Ok(status) if status.revision > account.cursor.revision => ahead.add(name),
+                _ => {}
+            }
+            rejoining.add(name);
+        }
+        let response =
+            LocationResponse::decide([must_stay_off().of([home]), lost, ahead, rejoining], confirm);
+        if response.applied {
+            let (epoch, secret) = (self.env.random_u128(), ClusterSecret(self.env.random_u128()));
+            let is_unchanged = |now: &&Account| {
+                now.secret == account.secret
+                    && now.standing == account.standing
+                    && now.cursor.epoch == account.cursor.epoch
+                    && now.cursor.has_reached(0)
+            };
+            self.replace_account(|now| promoted(now.filter(is_unchanged)?.clone(), epoch, secret))
+                .await?;
+            self.latest_home().await?;
+        }
+        Ok(response)
+    }
+}
+
+pub(super) fn must_stay_off() -> Effect {
+    Effect::new(
+        "clusters_retired",
+        "locations whose previous cluster must stay off until it joins again",
+    )
+}
+
+/// A connected cluster keeps its secret, so that the others can still forward to it.
+fn promoted(mut account: Account, epoch: u128, new_secret: ClusterSecret) -> Option<Account> {
+    let roster = &mut account.roster;
+    let former = std::mem::replace(&mut roster.home, account.location.clone());
+    roster.retire(&former);
+    roster.invitations.clear();
+    if roster.default_location == former {
+        roster.default_location = roster.home.clone();
+    }
+    if account.standing == Standing::Detached {
+        account.secret = new_secret;
+        roster.insert(Cluster {
+            secret_hash: new_secret.hash(),
+            ..roster.cluster(&account.location)?.clone()
+        });
+    }
+    for cluster in &mut roster.clusters {
+        cluster.must_rejoin =
+            cluster.location != account.location && !roster.retired.contains(&cluster.secret_hash);
+    }
+    Some(Account {
+        standing: Standing::Joined,
+        cursor: MirrorCursor {
+            epoch,
+            ..MirrorCursor::default()
+        },
+        ..account
+    })
+}
