@@ -18,7 +18,9 @@ tags:
   - name: tokens
   - name: usage
   - name: locations
-    description: A cluster has one location, which the `location` setting names.
+    description: |
+      Each cluster of an account is a location, which its `location` setting names. Any node answers a request for any
+      basin. See docs/operate/locations.md.
   - name: imports
     description: |
       Not in S2. `millrace copy` uses imports to create streams with the sequence numbers and timestamps of their
@@ -369,9 +371,18 @@ paths:
             Not in S2. Also revokes the token's descendants, even if the token itself was revoked before. Fails with 403
             if one is outside the caller's scope, 404 if none is left, and 422 if the token has 15 or more issuers.
           schema: {type: boolean}
+        - name: local
+          in: query
+          description: |
+            Not in S2. A member cluster revokes the token itself and then tells the account's home, instead of
+            forwarding the request. This works while the home is down. Other clusters ignore it.
+          schema: {type: boolean}
       responses:
         "200":
           description: With `cascade`, the number of tokens that were revoked.
+          content: {application/json: {schema: {$ref: "#/components/schemas/RevokedAccessTokens"}}}
+        "202":
+          description: With `local`, the revocation holds in this cluster, and is passed on once the home answers.
           content: {application/json: {schema: {$ref: "#/components/schemas/RevokedAccessTokens"}}}
         "204": {description: Only this token was revoked.}
         default: {$ref: "#/components/responses/Error"}
@@ -438,7 +449,7 @@ paths:
       security: [{token: [list-locations]}]
       responses:
         "200":
-          description: A list with the only location.
+          description: One entry for each cluster of the account.
           content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Location"}}}}
         default: {$ref: "#/components/responses/Error"}
   /v1/locations/default:
@@ -449,7 +460,7 @@ paths:
       security: [{token: [get-default-location]}]
       responses:
         "200":
-          description: The only location.
+          description: The location of new basins that ask for none.
           content: {application/json: {schema: {$ref: "#/components/schemas/Location"}}}
         default: {$ref: "#/components/responses/Error"}
     put:
@@ -457,14 +468,52 @@ paths:
       tags: [locations]
       summary: Set the default location
       security: [{token: [set-default-location]}]
-      description: Accepts only the name of the cluster's own location.
+      description: Takes the name of one of the account's locations. Existing basins stay where they are.
       requestBody:
         required: true
         content: {application/json: {schema: {type: string}}}
       responses:
         "200":
-          description: The only location.
+          description: The location of new basins that ask for none.
           content: {application/json: {schema: {$ref: "#/components/schemas/Location"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/account:
+    get:
+      operationId: getAccount
+      tags: [locations]
+      summary: Describe the account's clusters, as this cluster sees them
+      security: [{token: [account-metrics]}]
+      description: Not in S2. The token's scope must cover all basins, streams and access tokens.
+      responses:
+        "200":
+          description: The report.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Account"}}}
+        default: {$ref: "#/components/responses/Error"}
+    post:
+      operationId: changeAccount
+      tags: [locations]
+      summary: Add, join, remove or promote a cluster, as `millrace location` does
+      security: [{token: []}]
+      description: |
+        Not in S2. It is never forwarded, and needs a token with all permissions. A request with an `Origin` header
+        gets 403.
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/AccountChange"}}}
+      responses:
+        "200":
+          description: The effects of the change, and whether it was applied.
+          content: {application/json: {schema: {$ref: "#/components/schemas/AccountChangeResult"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/account/peer:
+    post:
+      operationId: callPeer
+      tags: [locations]
+      summary: Internal calls between the clusters of an account
+      security: []
+      description: Not in S2. Clusters authenticate with their own secrets. Clients get 401, whatever their token.
+      responses:
+        "200": {description: "A reply to another cluster, in an internal format."}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/import:
@@ -863,12 +912,12 @@ components:
       properties:
         basin: {$ref: "#/components/schemas/BasinName"}
         config: {$ref: "#/components/schemas/BasinConfig"}
-        location: {type: string}
+        location: {type: string, description: "If omitted, a new basin gets the default location. It never changes."}
     EnsureBasinRequest:
       type: object
       properties:
         config: {$ref: "#/components/schemas/BasinConfig"}
-        location: {type: string}
+        location: {type: string, description: "If omitted, a new basin gets the default location. It never changes."}
     BasinInfo:
       type: object
       required: [name, location, state, created_at, deleted_at]
@@ -1149,6 +1198,7 @@ components:
       required: [revoked]
       properties:
         revoked: {type: integer, format: int64}
+        pending: {type: boolean, description: "True with status 202, and otherwise absent."}
     AccessTokenInfo:
       type: object
       required: [id, scope, expires_at, auto_prefix_streams]
@@ -1210,6 +1260,61 @@ components:
         is_private: {type: boolean}
         storage_classes: {type: array, items: {type: string}}
         default_storage_class: {type: string}
+    Account:
+      type: object
+      required: [location, problem, basin_domain, locations]
+      properties:
+        location: {type: string, description: The cluster that answers.}
+        problem: {type: [string, "null"], description: Why this cluster does not follow its account.}
+        basin_domain: {type: [string, "null"]}
+        locations:
+          type: array
+          description: Empty if this cluster has joined no other.
+          items: {$ref: "#/components/schemas/LocationStatus"}
+    LocationStatus:
+      type: object
+      required: [name, url, role, is_default, revision, problem, basins]
+      properties:
+        name: {type: string}
+        url: {type: string}
+        role: {type: string, enum: [home, member, invited]}
+        is_default: {type: boolean}
+        revision:
+          type: [integer, "null"]
+          format: int64
+          description: The last change of the account that it has applied. Null if it does not answer.
+        problem: {type: [string, "null"]}
+        basins: {type: array, items: {$ref: "#/components/schemas/BasinName"}}
+    AccountChange:
+      type: object
+      required: [action]
+      properties:
+        action:
+          type: string
+          enum: [add, join, remove, leave, promote]
+          description: Send `add` and `remove` to the home. The others apply to the cluster that receives them.
+        confirm: {type: boolean, description: "Without it, an action that has effects only reports them."}
+        location: {type: string, description: Required for `add` and `remove`.}
+        url: {type: string, description: Required for `add`. The URL at which the other clusters reach the new one.}
+        home_url: {type: [string, "null"], description: Required for the first `add`. The home's own URL.}
+        plain: {type: boolean, description: "Lets `add` accept `http://` for hosts other than this machine."}
+        code: {type: string, description: Required for `join`. The secret that `add` returned.}
+    AccountChangeResult:
+      type: object
+      required: [applied, effects, warnings]
+      properties:
+        applied: {type: boolean, description: False if the effects need `confirm`.}
+        effects: {type: array, items: {$ref: "#/components/schemas/AccountChangeEffect"}}
+        warnings: {type: array, items: {type: string}, description: Steps that remain to be done.}
+        code: {type: string, description: "After `add`, a secret with which one cluster can join within a day."}
+    AccountChangeEffect:
+      type: object
+      required: [kind, description, count, names]
+      properties:
+        kind: {type: string, examples: [tokens_lost, names_freed]}
+        description: {type: string}
+        count: {type: integer, format: int64}
+        names: {type: array, items: {type: string}, description: "Up to 1,000 of the tokens, basins or locations."}
 
     ImportSupport:
       type: object

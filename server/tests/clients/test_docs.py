@@ -8,15 +8,18 @@ before a fence changes how that block is treated:
     <!-- output -->            The block is exactly what the previous example prints.
     <!-- settings -->          The TOML is a settings file: no unknown keys or wrong types.
 
-`<!-- node: ARGUMENTS -->` anywhere on a page starts `millrace server ARGUMENTS` instead. An HTTP error from curl fails
+`<!-- node: ARGUMENTS -->` anywhere on a page starts `millrace server ARGUMENTS` instead. A page that says "Start
+`millrace dev --locations A,B`" gets that, and its second node replaces 127.0.0.1:8081. An HTTP error from curl fails
 the page, unless a comment in the block starts with its status (`# 412 ...`); then the error must occur.
 """
 
 import json
 import os
+import random
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -39,6 +42,7 @@ HANG_SECONDS = 120
 FENCE = re.compile(
     r"^(?P<indent> *)(?P<ticks>`{3,})(?P<language>\w*).*\n(?P<code>(?s:.*?))^ *(?P=ticks) *$", re.MULTILINE
 )
+ADDRESS = re.compile(r"(127\.0\.0\.1|localhost):808([01])\b")
 # A commit hash, which has both digits and letters, or the number of a cluster version.
 HISTORY = re.compile(r"(?<![\w-])(?=\d*[a-f])(?=[a-f]*\d)(?:[\da-f]{7,12}|[\da-f]{40})\b|\b[Vv]ersions? \d\b(?!\.\d)")
 GENERATED = [ROOT / f"docs/reference/{name}.md" for name in ("commands", "metrics", "settings")]
@@ -114,19 +118,32 @@ def process(command: list[str], cwd: Path, env: dict[str, str], log: Path) -> It
         child.wait()
 
 
+def free_port_pair() -> int:
+    """The first of two consecutive free ports, below the ephemeral range."""
+    for port in random.sample(range(12_000, 28_000), k=100):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            socket.create_server(("127.0.0.1", port + 1)).close()
+            return port
+    raise AssertionError("no two consecutive ports are free")
+
+
 @contextmanager
 def node(text: str) -> Iterator[tuple[Path, dict[str, str]]]:
     """Starts the node that a page asks for. Yields a scratch directory and the environment for examples."""
     custom = re.search(r"^<!-- node: (.*) -->$", text, re.MULTILINE)
     command = [str(MILLRACE), *(["server", *shlex.split(custom[1])] if custom else ["dev"])]
-    command += ["--http-addr", "127.0.0.1:0", "--data-dir", "./millrace-data"]
+    port, ready = 0, r"^listening (\S+)\n"
+    if locations := re.search(r"Start `millrace dev (--locations \S+)`", text):
+        command += locations[1].split()
+        port, ready = free_port_pair(), r"(?s)(http://\S+).*^The locations are joined"
+    command += ["--http-addr", f"127.0.0.1:{port}", "--data-dir", "./millrace-data"]
     with tempfile.TemporaryDirectory(prefix="millrace-docs.") as directory:
         home = Path(directory)
         (home / "work").mkdir()
         env, log = environment(home), home / "node.log"
         with process(command, home / "work", env, log) as child:
             deadline = time.monotonic() + HANG_SECONDS
-            while not (listening := re.search(r"^listening (\S+)\n", log.read_text(), re.MULTILINE)):
+            while not (listening := re.search(ready, log.read_text(), re.MULTILINE)):
                 require(child.poll() is None and time.monotonic() < deadline, f"node not started:\n{log.read_text()}")
                 time.sleep(0.05)
             url = listening[1]
@@ -143,7 +160,7 @@ def script(examples: list[Block], home: Path, port: str) -> str:
     for block in examples:
         suffix, interpreter = INTERPRETERS.get(block.language, ("sh", ["source"]))
         source = home / f"line_{block.line}.{suffix}"
-        source.write_text(re.sub(r"(127\.0\.0\.1|localhost):8080\b", rf"\1:{port}", block.code))
+        source.write_text(ADDRESS.sub(lambda found: f"{found[1]}:{int(port) + int(found[2])}", block.code))
         command = [str(home / word) if word.startswith("./") else word for word in interpreter]
         lines += [
             f"DOCS_RESULT={shlex.quote(str(home / str(block.line)))}",

@@ -2,6 +2,7 @@
 
 import os
 import re
+import tempfile
 import time
 import unittest
 import uuid
@@ -13,6 +14,7 @@ import httpx
 import yaml
 from jsonschema import Draft202012Validator, ValidationError
 from openapi_spec_validator import OpenAPIV31SpecValidator
+from test_docs import node as own_node
 
 ROOT = Path(__file__).resolve().parents[3]
 TEXT = (ROOT / "api/openapi.yaml").read_text()
@@ -118,8 +120,10 @@ class NodeTest(unittest.TestCase):
         self.usage_and_monitoring()
         self.call("deleteStream", 202)
         self.call("deleteBasin", 202)
-        self.assertEqual(self.call("getOpenApi"), TEXT)
+        self.account()
+        served = self.call("getOpenApi")
         self.assertEqual(self.called, set(OPERATIONS))
+        self.assertTrue(served == TEXT, "the program was built with another api/openapi.yaml")
 
     def basins_and_streams(self) -> None:
         config = {
@@ -203,6 +207,27 @@ class NodeTest(unittest.TestCase):
             self.call("issueAccessToken", 201, token | {"id": name})
             self.assertTrue(self.call("listAccessTokens", prefix=name)["access_tokens"])
             self.call("revokeAccessToken", status, id=name, cascade=cascade)
+
+    def account(self) -> None:
+        """Joins two nodes of its own. Later calls go to the member."""
+        self.call("callPeer", 401)
+        root = self.enterContext(tempfile.NamedTemporaryFile(buffering=0))
+        root.write(os.environ["MILLRACE_TOKEN"].encode())
+        settings = f"--auth tokens --root-token-file {root.name}"
+        _, member = self.enterContext(own_node(f"<!-- node: {settings} --location eu -->"))
+        with own_node(f"<!-- node: {settings} --location us -->") as (_, home):
+            urls = {"url": member["S2_ACCOUNT_ENDPOINT"], "home_url": home["S2_ACCOUNT_ENDPOINT"]}
+            self.http.base_url = urls["home_url"]
+            self.assertEqual(self.call("getAccount")["locations"], [])
+            self.call("issueAccessToken", 201, {"id": "leaked", "scope": {"ops": ["list-basins"]}})
+            code = self.call("changeAccount", body={"action": "add", "location": "eu", **urls})["code"]
+            self.assertCountEqual([each["role"] for each in self.call("getAccount")["locations"]], ["home", "invited"])
+            self.http.base_url = urls["url"]
+            self.call("changeAccount", body={"action": "join", "code": code, "confirm": True})
+            preview = self.call("changeAccount", body={"action": "leave"})
+            self.assertTrue(preview["effects"] and not preview["applied"])
+        self.assertTrue(any(each["problem"] for each in self.call("getAccount")["locations"]))
+        self.assertTrue(self.call("revokeAccessToken", 202, id="leaked", local=True)["pending"])
 
     def usage_and_monitoring(self) -> None:
         # A series exists only once the node has reported its usage.
