@@ -1,4 +1,4 @@
-import { ApiError, errorFrom, nullIfDenied } from "./errors.js";
+import { ApiError, errorFrom } from "./errors.js";
 import { parseJson, writeJson } from "./json.js";
 import { refused, token } from "./session.js";
 
@@ -24,9 +24,12 @@ export function serverNow() {
   return Date.now() + (clockOffsetMs ?? 0);
 }
 
+/** A request that any valid token may make, and that involves no other cluster. @param {Omit<Call, "needs">} call */
+export const ping = (call) => request("import", { ...call, needs: "" });
+
 /** Learns the node's time, unless a response has already told it. @param {AbortSignal} [signal] */
 export async function syncClock(signal) {
-  if (clockOffsetMs === undefined) await request("locations", { signal, needs: "list-locations" }).catch(nullIfDenied);
+  if (clockOffsetMs === undefined) await ping({ signal });
 }
 
 /** The node's URL, with any path prefix and no trailing slash. */

@@ -1,7 +1,7 @@
 /** @import { BasinConfig, ListQuery, Page, Resource, StreamConfig, StreamRef, TokenInfo } from "./types.js" */
 /** @import { Call } from "./http.js" */
-import { ApiError, nullIfDenied } from "./errors.js";
-import { request, segment } from "./http.js";
+import { ApiError, hasCode, nullIfDenied } from "./errors.js";
+import { ping, request, segment } from "./http.js";
 
 /**
  * @template T
@@ -28,14 +28,28 @@ export async function streamRequest(ref, suffix, call) {
 }
 
 /** Fails with `authn` unless the node accepts this token. @param {string | null} candidate */
-export const probe = (candidate) => list("basins", { query: { limit: 1 }, candidate }).catch(nullIfDenied);
+export async function probe(candidate) {
+  try {
+    await ping({ candidate });
+  } catch (error) {
+    if (!hasCode(error, "unavailable")) throw error;
+    // A member that was removed, or is past its home-grace, still reports its own health.
+    await request("cell", { candidate, needs: "account-metrics" }).catch(nullIfDenied);
+  }
+}
+
+/** @type {(signal: AbortSignal) => Promise<{ name: string }[]>} */
+export const listLocations = (signal) => request("locations", { signal, needs: "list-locations" });
+
+/** @type {(signal: AbortSignal) => Promise<{ name: string }>} */
+export const defaultLocation = (signal) => request("locations/default", { signal, needs: "get-default-location" });
 
 /** @type {(query: ListQuery, signal: AbortSignal) => Promise<Page<Resource>>} */
 export const listBasins = (query, signal) => list("basins", { query, signal });
 
-/** @type {(basin: string, config: object) => Promise<unknown>} */
-export const createBasin = (basin, config) =>
-  request("basins", { method: "POST", body: { basin, config }, needs: "create-basin" });
+/** @type {(basin: string, config: object, location?: string) => Promise<unknown>} */
+export const createBasin = (basin, config, location) =>
+  request("basins", { method: "POST", body: { basin, config, location }, needs: "create-basin" });
 
 /** @type {(basin: string, signal: AbortSignal) => Promise<BasinConfig>} */
 export const basinConfig = (basin, signal) =>

@@ -1,10 +1,12 @@
 /** @import { View } from "../app/location.js" */
-import { createBasin, listBasins } from "../api/resources.js";
+import { nullIfDenied } from "../api/errors.js";
+import { createBasin, defaultLocation, listBasins, listLocations } from "../api/resources.js";
 import { go, href } from "../app/location.js";
 import { basinEditor } from "../config/fields.js";
 import { empty, muted, page } from "../ui/blocks.js";
-import { button, field, input } from "../ui/controls.js";
+import { button, field, input, select } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
+import { fill, h } from "../ui/dom.js";
 import { listing } from "../ui/listing.js";
 import { resourceColumns } from "./columns.js";
 import { firstCommands } from "./first-commands.js";
@@ -12,14 +14,31 @@ import { firstCommands } from "./first-commands.js";
 /** @param {string} name */
 const link = (name) => href("basins", name.trim());
 
-function createDialog() {
+/** Null unless the token can list several locations. @param {AbortSignal} signal */
+async function locationField(signal) {
+  const all = await listLocations(signal).catch(nullIfDenied);
+  if (!all || all.length < 2) return null;
+  const preset = await defaultLocation(signal).catch(nullIfDenied);
+  const names = Object.fromEntries(all.map(({ name }) => [name, name]));
+  const choice = preset ? select(names, preset.name) : select({ "": "Default", ...names }, "");
+  return field("Location", choice, "It cannot be changed later.");
+}
+
+/** @param {AbortSignal} signal */
+function createDialog(signal) {
   const name = input({ required: true });
   const editor = basinEditor({}, false);
-  const submit = () => createBasin(name.value.trim(), editor.changes() ?? {});
+  const where = h("div", { class: "slot" });
+  void locationField(signal)
+    .catch(() => muted("Locations cannot be listed now, so the default location applies."))
+    .then((content) => fill(where, content));
+  const chosen = () => where.querySelector("select")?.value || undefined;
+  const submit = () => createBasin(name.value.trim(), editor.changes() ?? {}, chosen());
   formDialog(
     "New basin",
     { action: "Create basin", submit, done: () => go(link(name.value)) },
     field("Name", name, "8 to 48 lowercase letters, digits and hyphens."),
+    where,
     editor.content,
   );
 }
@@ -33,7 +52,8 @@ export function basinsPage(view) {
     columns: resourceColumns("basins", link, ["Location", (basin) => muted(basin.location), "optional"]),
     none: () => empty("No basins yet", "Choose New basin, or start from a terminal.", firstCommands({})),
     byName: ["Open", (name) => go(link(name))],
+    byNameInOutage: "A basin can be available even when the list is not.",
   });
-  const actions = button("New basin", createDialog, { kind: "primary", icon: "plus" });
+  const actions = button("New basin", () => createDialog(view.signal), { kind: "primary", icon: "plus" });
   return page({ title: "Basins", about: "A basin is a namespace for streams.", actions }, basins.element);
 }

@@ -10,6 +10,7 @@ import { failure, notice } from "../ui/notice.js";
 import { patch } from "../ui/patch.js";
 import { conditions, overview, prose } from "./health.js";
 import { HISTORY } from "./load.js";
+import { pollLocations } from "./locations.js";
 import { backups, channels, moves, nodes, topStreams, zones } from "./tables.js";
 
 const POLL_MS = 2000;
@@ -20,7 +21,10 @@ const SECTIONS = [overview, conditions, nodes, channels, topStreams, moves, zone
 export function cellPage({ signal }) {
   const updated = h("span", { class: "muted number" });
   const problem = h("div", { class: "slot" }, h("p", { class: "loading" }, "Loading…"));
-  const content = h("div", { class: "stack" });
+  const slots = new Map(SECTIONS.map((section) => [section, h("div", { class: "slot" })]));
+  const content = h("div", { class: "stack" }, [...slots.values()]);
+  const locations = h("div", { class: "slot" });
+  slots.get(conditions)?.after(locations);
   /** @type {Report[]} */
   let history = [];
 
@@ -28,14 +32,7 @@ export function cellPage({ signal }) {
     /** @type {Report} */
     const report = await request("cell", { signal, timeoutMs: TIMEOUT_MS, needs: "account-metrics" });
     history = [...history, report].slice(-HISTORY);
-    patch(
-      content,
-      h(
-        "div",
-        {},
-        SECTIONS.map((section) => h("div", { class: "slot" }, section(report, history))),
-      ),
-    );
+    for (const [section, slot] of slots) patch(slot, h("div", {}, section(report, history)));
     content.classList.remove("stale");
     fill(problem);
     fill(updated, `Updated at ${localTime(Date.parse(report.at)).slice(11, 19)}`);
@@ -59,5 +56,6 @@ export function cellPage({ signal }) {
   }
 
   void poll();
+  void pollLocations(locations, signal);
   return page({ title: "Cluster", about: "Health and load of this cluster.", actions: updated }, problem, content);
 }

@@ -50,3 +50,20 @@ interface Backups {
   recent: { id: string; began_at: string; took_ms: number; basins: number; streams: number; bytes: number }[] | null;
   error: string | null;
 }
+
+/** The response of `GET /v1/account`; see server/service/src/operations/account/types.rs. */
+export interface Account {
+  location: string;
+  problem: string | null;
+  locations: AccountLocation[];
+}
+
+export interface AccountLocation {
+  name: string;
+  url: string;
+  role: string;
+  is_default: boolean;
+  revision: number | null;
+  problem: string | null;
+  basins: string[];
+}

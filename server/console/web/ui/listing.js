@@ -24,13 +24,14 @@ const PAGE_SIZE = 50;
  * @property {Column<T>[]} columns
  * @property {() => Child} none Shown when there are no items at all.
  * @property {[action: string, run: (name: string) => void]} byName Offered to a token that cannot list.
+ * @property {string} [byNameInOutage] Offers it also while the list is unavailable, with this explanation.
  */
 
-/** @param {string} noun @param {Listing<unknown>["byName"]} byName */
-function nameForm(noun, [action, run]) {
+/** @param {string} noun @param {Listing<unknown>["byName"]} byName @param {string} why */
+function nameForm(noun, [action, run], why) {
   const name = input({ "aria-label": `Name of the ${noun}`, placeholder: `Name of the ${noun}`, required: true });
   const controls = inlineForm(() => run(name.value), name, h("button", { class: "button primary" }, action));
-  return empty(`${action} a ${noun} by name`, `This works without permission to list ${noun}s.`, controls);
+  return empty(`${action} a ${noun} by name`, why, controls);
 }
 
 /** Where the earlier pages start. The API only pages forward, so the history entry remembers them. @returns {string[]} */
@@ -42,7 +43,7 @@ const earlierPages = () => history.state?.earlier ?? [];
  * @param {View} view
  * @param {Listing<T>} options
  */
-export function listing(view, { noun, list, name, columns, none, byName }) {
+export function listing(view, { noun, list, name, columns, none, byName, byNameInOutage }) {
   const label = `Search ${noun}s by prefix`;
   const search = input({
     type: "search",
@@ -85,9 +86,12 @@ export function listing(view, { noun, list, name, columns, none, byName }) {
 
   const results = region(view.signal, (signal) =>
     load(signal).catch((error) => {
+      if (byNameInOutage && hasCode(error, "unavailable", "hot_server")) {
+        return [failure(error, () => refresh.click()), nameForm(noun, byName, byNameInOutage)];
+      }
       if (!hasCode(error, "permission_denied")) throw error;
       toolbar.hidden = true;
-      return [failure(error), nameForm(noun, byName)];
+      return [failure(error), nameForm(noun, byName, `This works without permission to list ${noun}s.`)];
     }),
   );
 
