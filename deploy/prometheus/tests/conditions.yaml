@@ -1,4 +1,5 @@
 # Each condition fires its own alert and no other, and only while it lasts: the nth is active in minute n.
+# Those of accounts are in locations.yaml.
 rule_files: [../millrace.rules.yaml]
 tests:
   - interval: 1m

@@ -1,7 +1,8 @@
 """A real Prometheus scrapes three nodes under load. Run it with `make monitoring`.
 
-The cluster has Express, a backup schedule, TLS and tokens, and refuses some requests. The test fails unless every query
-of the dashboard returns numbers, every selector in the alerts matches a series, and an expected alert fires.
+The cluster has Express, a backup schedule, TLS and tokens, is a member of an account, and refuses some requests. The
+test fails unless every query of the dashboard returns numbers, every selector in the alerts matches a series, and an
+expected alert fires.
 """
 
 import json
@@ -42,7 +43,7 @@ class Deployment:
         self.program, self.work, self.stack = program, work, stack
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.token = secrets.token_hex(24)
-        *ports, self.prometheus = (f"127.0.0.1:{port}" for port in free_ports(7))
+        *ports, self.home, self.prometheus = (f"127.0.0.1:{port}" for port in free_ports(8))
         self.http, self.peers = ports[:3], ports[3:]
         (work / "logs").mkdir()
         # Valid for 20 days, so that an alert fires.
@@ -81,12 +82,27 @@ class Deployment:
                 "cluster-tls-ca": "ca.pem",
                 "cluster-tls-cert": "node.pem",
                 "cluster-tls-key": "node.key",
+                "location-ca": "ca.pem",
                 "flush-interval": "2s",
                 "housekeeping-interval": "2s",
             }
             flags = (f"--{key}={value}" for key, value in settings.items())
             self.start(f"node-{node}", self.program, "server", *flags)
         self.until("the nodes serve", lambda: [http for http in self.http if self.request(http, "/health") != 200])
+
+    def join_account(self) -> None:
+        flags = ["--data-dir=home", f"--http-addr={self.home}", "--location=home", "--location-ca=ca.pem"]
+        flags += ["--auth=tokens", f"--root-token={self.token}", "--tls-cert=node.pem", "--tls-key=node.key"]
+        self.start("home", self.program, "server", *flags)
+        self.until("the home serves", lambda: [] if self.request(self.home, "/health") == 200 else [self.home])
+
+        def location(http: str, *args: str) -> str:
+            connection = [f"--url=https://{http}", f"--token={self.token}", "--tls-ca=ca.pem"]
+            return subprocess.check_output([self.program, "location", *args, *connection], cwd=self.work, text=True)
+
+        code = location(self.home, "add", "local", f"https://{self.http[0]}", f"--home-url=https://{self.home}")
+        location(self.http[0], "join", code.strip(), "--yes")
+        location(self.home, "default", "local")
 
     def start_prometheus(self) -> None:
         job = {
@@ -177,6 +193,7 @@ def main() -> None:
     with ExitStack() as stack:
         live = Deployment(sys.argv[1], Path(sys.argv[2]), stack)
         live.start_nodes()
+        live.join_account()
         live.start_prometheus()
         live.start_load()
 

@@ -408,3 +408,51 @@ groups:
           summary: The leader has taken channels away from {{ $labels.instance }}
           description: It gets them back by itself. Read the cause in its log.
           runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+
+  # Accounts of several clusters. The delays let another cluster restart.
+  - name: millrace-locations
+    rules:
+      - alert: MillraceHomeUnreachable
+        expr: max by (namespace, job) (millrace_condition{job=~".*millrace.*",name="home_unreachable"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }} cannot reach the home of its account'
+          description: It learns of no revoked token, and stops serving after home-grace. Start the home or fix the network.
+          runbook: docs/operate/locations.md#failures
+
+      - alert: MillraceLocationUnreachable
+        expr: max by (namespace, job) (millrace_condition{job=~".*millrace.*",name="location_unreachable"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A location does not answer its home {{ $labels.job }}, or must join again
+          description: Find it with "millrace location list". Start it, fix its network or certificate, or join it again.
+          runbook: docs/operate/locations.md#failures
+
+      - alert: MillraceAccountDetached
+        expr: max by (namespace, job) (millrace_condition{job=~".*millrace.*",name="account_detached"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }} no longer follows its account'
+          description: It refuses requests, or serves with outdated tokens. "millrace location list" shows the cause.
+          runbook: docs/operate/troubleshooting.md#conditions
+
+      - alert: MillraceBasinDisowned
+        expr: max by (namespace, job) (millrace_condition{job=~".*millrace.*",name="basin_disowned"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} holds a basin whose name belongs to another location'
+          description: Find it with "millrace cluster status". Back it up if needed, and delete it through a node's socket.
+          runbook: docs/operate/locations.md#conflicting-basins
+
+      - alert: MillraceForwardingFails
+        expr: |
+          rate(millrace_location_failures_total{job=~".*millrace.*"}[5m])
+            / rate(millrace_location_requests_total{job=~".*millrace.*"}[5m]) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} fails to forward over 5% of its requests for location {{ $labels.location }}'
+          description: Check that location with "millrace location list", then the network and location-ca of this node.
+          runbook: docs/operate/troubleshooting.md#a-running-node-misbehaves
