@@ -47,6 +47,15 @@ tls:
   # Secret with tls.crt and tls.key, which enables TLS for clients.
   existingSecret: ""
 
+# A private CA that verifies the other clusters of the account, instead of the system's CAs. The other settings for
+# locations go in settings. Example: settings: {location: eu, home-grace: 3d}
+locationCa:
+  # Either a Secret or a ConfigMap.
+  existingSecret: ""
+  existingConfigMap: ""
+  # The key with the PEM certificates. No other key is mounted.
+  key: ca.crt
+
 cluster:
   tls:
     # Mutual TLS between nodes. Without it, anyone who can reach the pods is an operator.

@@ -104,6 +104,11 @@ class Values(Case):
             "nodes=3,settings.express=x": "settings.express requires store",
             "settings.data-dir=/tmp": "manages the setting data-dir",
             "env[0].name=MILLRACE_NODE_ID": "manages the setting node-id",
+            "settings.location=eu/west": "/settings/location",
+            "settings.home-grace=60": "/settings/home-grace",
+            "settings.location-ca=/ca.pem": "manages the setting location-ca",
+            "workers.settings.location=eu": "same in all pods",
+            "locationCa.existingSecret=a,locationCa.existingConfigMap=b": "only one of",
             "prometheusRule.enabled=true": "requires serviceMonitor.enabled",
             "grafanaDashboard.labels.a=1": "/grafanaDashboard/labels/a",
         }.items():
@@ -125,6 +130,18 @@ class Values(Case):
             "caches": ["cache-bytes=2GiB", "log=warn"],
         }.items():
             self.assertEqual(re.findall(r'- "--(.*)"', rendered(template, values)), flags)
+
+        for kind, source in {"Secret": r"secret:\s+secretName", "ConfigMap": r"configMap:\s+name"}.items():
+            values = f"settings.location=eu,settings.home-grace=3d,locationCa.existing{kind}=ca,locationCa.key=all.pem"
+            for template in ("nodes", "frontends", "workers"):
+                pod = rendered(template, values)
+                self.assertEqual(re.findall(r'- "--(.*)"', pod), ["home-grace=3d", "location=eu"])
+                self.assertIn("MILLRACE_LOCATION_CA, value: /etc/millrace/location-ca/ca.crt", pod)
+                self.assertIn("name: location-ca, mountPath: /etc/millrace/location-ca,", pod)
+                self.assertRegex(pod, source + r': "ca"\s+items: \[{key: "all.pem", path: ca.crt}\]')
+            self.assertNotRegex(rendered("caches", values), "location|home-grace")
+        # With --reuse-values, an older release has no such value.
+        self.assertNotIn("location", rendered("nodes", "locationCa=null"))
 
         keda = rendered("workers", "workers.autoscaler=keda,workers.prometheusUrl=http://p,workers.minReplicas=0")
         self.assertEqual(re.findall(r"^kind: (.*)", keda, re.MULTILINE), ["StatefulSet", "ScaledObject"])

@@ -32,7 +32,7 @@
 {{- fail (printf "%s require a cluster: set nodes to 3 or 5" $role) -}}
 {{- end -}}
 {{- range keys $values.settings -}}
-{{- if has . (list "election-timeout" "lease-ttl" "express") -}}
+{{- if has . (list "election-timeout" "lease-ttl" "express" "location" "home-grace") -}}
 {{- fail (printf "move %s from %s.settings to settings: it must be the same in all pods" . $role) -}}
 {{- end -}}
 {{- end -}}
@@ -78,6 +78,9 @@
 {{- if and .cluster.tls.existingSecret (not .cluster.tls.enabled) -}}
 {{- fail "cluster.tls.existingSecret requires cluster.tls.enabled=true" -}}
 {{- end -}}
+{{- if and (.locationCa).existingSecret (.locationCa).existingConfigMap -}}
+{{- fail "set only one of locationCa.existingSecret and locationCa.existingConfigMap" -}}
+{{- end -}}
 {{- if and $cluster (not .store) (hasKey .settings "express") -}}
 {{- fail "settings.express requires store: without one, the chart uses the disks of the first three nodes" -}}
 {{- end -}}
@@ -92,7 +95,7 @@
 {{- if hasPrefix "MILLRACE_" .name }}{{ $names = append $names (trimPrefix "MILLRACE_" .name | lower | replace "_" "-") }}{{ end -}}
 {{- end -}}
 {{- range $names -}}
-{{- if regexMatch "^(config|check|data-dir|store|metadata|http-addr|auth|root-token(-file)?|tls-.*|node-id|peers|role|zone|cluster|cluster-.*|forward-.*)$" . -}}
+{{- if regexMatch "^(config|check|data-dir|store|metadata|http-addr|auth|root-token(-file)?|tls-.*|location-ca|node-id|peers|role|zone|cluster|cluster-.*|forward-.*)$" . -}}
 {{- fail (printf "the chart manages the setting %s: remove it from settings and env, and see values.yaml for the value that controls it" .) -}}
 {{- end -}}
 {{- end -}}

@@ -10,6 +10,8 @@
 {{- $selector := set (include "millrace.selector" . | fromYaml) "app.kubernetes.io/component" $role -}}
 {{- $isCache := eq $role "cache" -}}
 {{- $auth := and .Values.auth.enabled (not $isCache) -}}
+{{- $ca := .Values.locationCa | default dict -}}
+{{- $hasCa := and (or $ca.existingSecret $ca.existingConfigMap) (not $isCache) -}}
 {{- $own := ternary .Values (get .Values (printf "%ss" $role)) (eq $role "node") -}}
 {{- $settings := deepCopy .Values.settings -}}
 {{- $env := .Values.env -}}
@@ -101,6 +103,9 @@ spec:
         - {name: MILLRACE_TLS_CERT, value: /etc/millrace/tls/tls.crt}
         - {name: MILLRACE_TLS_KEY, value: /etc/millrace/tls/tls.key}
         {{- end }}
+        {{- if $hasCa }}
+        - {name: MILLRACE_LOCATION_CA, value: /etc/millrace/location-ca/ca.crt}
+        {{- end }}
         {{- if $cluster }}
         - name: POD_NAME
           valueFrom:
@@ -177,6 +182,9 @@ spec:
         {{- range $volume, $_ := $secrets }}
         - {name: {{ $volume }}, mountPath: /etc/millrace/{{ $volume }}, readOnly: true}
         {{- end }}
+        {{- if $hasCa }}
+        - {name: location-ca, mountPath: /etc/millrace/location-ca, readOnly: true}
+        {{- end }}
         {{- with .Values.volumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -191,6 +199,17 @@ spec:
     {{- range $volume, $secret := $secrets }}
     - name: {{ $volume }}
       secret: {secretName: {{ quote $secret }}, defaultMode: 288} # 0440
+    {{- end }}
+    {{- if $hasCa }}
+    - name: location-ca
+      {{- if $ca.existingSecret }}
+      secret:
+        secretName: {{ quote $ca.existingSecret }}
+      {{- else }}
+      configMap:
+        name: {{ quote $ca.existingConfigMap }}
+      {{- end }}
+        items: [{key: {{ $ca.key | default "ca.crt" | quote }}, path: ca.crt}]
     {{- end }}
     {{- with .Values.volumes }}
     {{- toYaml . | nindent 4 }}
