@@ -13,6 +13,7 @@ import copy_rate
 import counts
 import followers
 import frontends
+import locations
 import measure
 import page
 import steady
@@ -32,6 +33,7 @@ BENCHMARKS = [
     churn.BENCHMARK,
     steady.BENCHMARK,
     watches.BENCHMARK,
+    locations.BENCHMARK,
     frontends.BENCHMARK,
     counts.BENCHMARK,
     store_requests.BENCHMARK,
