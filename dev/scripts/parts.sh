@@ -5,7 +5,7 @@
 #
 #   PROGRAM   test this `millrace` instead of building one, in the parts that start it as a process
 #   ARM_PROGRAM   the same for the ARM64 build in `arm`
-#   ROUNDS    kills of `crash`, `bucket`, `stores`, `watch-kills` and `durable-*`; rounds of `jepsen` and `upgrade`; random cuts of `power`
+#   ROUNDS    kills of `crash`, `bucket`, `stores`, `watch-kills` and `durable-*`; rounds of `jepsen`, `locations` and `upgrade`; random cuts of `power`
 #   SEEDS     A..B for `sim`, instead of the saved runs
 #   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
 #   ROLLS     how often `upgrade` switches all nodes back and forth
@@ -247,6 +247,17 @@ part_durable-kills() { ## The same as durable-streams, with ten kills per respon
 part_watch-kills() { ## Two workers follow a watch of 100,000 streams while they and the nodes are killed; --streams N sets the size
   use_server
   dev/scripts/clients.sh "$MILLRACE_BIN" watch-kills ${ROUNDS:+--kills "$ROUNDS"} "$@"
+}
+
+part_locations() { ## Two clusters of one account: forwarded SDK and conformance tests, kills, a cut link, and joining old data; arguments go to Vitest
+  local status=0 earlier
+  need_namespace
+  dev/scripts/deps.sh netns faults
+  use_server
+  earlier=$(dev/scripts/release.sh 6a192bc)
+  [ $# -gt 0 ] || dev/scripts/clients.sh "$MILLRACE_BIN" forwarded || status=1
+  ROUNDS=${ROUNDS:-1} EARLIER_BIN=$earlier dev/scripts/clients.sh "$MILLRACE_BIN" durable --mode locations "$@" || status=1
+  return $status
 }
 
 part_copy() { ## `millrace copy` from `s2 lite` under writes and kills

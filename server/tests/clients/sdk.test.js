@@ -143,8 +143,9 @@ test("encryption", async () => {
 });
 
 test("locations and usage", async () => {
-  const [location] = await s2.locations.list();
-  assert.deepEqual(await s2.locations.getDefault(), location);
+  const [locations, location] = [await s2.locations.list(), await s2.locations.getDefault()];
+  assert.equal(locations.length, Number(process.env.CLUSTERS ?? 1));
+  assert.deepEqual(locations.find(({ name }) => name === location.name), location);
   const [start, end] = [Date.now() - 3_600_000, Date.now() + 30_000];
   const usage = await s2.metrics.account({ set: "account-ops", start, end });
   assert.ok(usage.values.length > 0);

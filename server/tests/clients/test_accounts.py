@@ -108,9 +108,10 @@ class AccountTest(unittest.IsolatedAsyncioTestCase):
         [active] = await self.s2.account_metrics(set=AccountMetricSet.ACTIVE_BASINS, start=now - 3600, end=now + 30)
         self.assertIn(self.name, active.values)
 
-    async def test_there_is_one_location(self) -> None:
-        [location] = await self.s2.list_locations()
-        self.assertEqual(await self.s2.get_default_location(), location)
+    async def test_each_cluster_is_a_location(self) -> None:
+        locations, location = await self.s2.list_locations(), await self.s2.get_default_location()
+        self.assertEqual(len(locations), int(os.environ.get("CLUSTERS", 1)))
+        self.assertIn(location, locations)
         self.assertEqual(await self.s2.set_default_location(location.name), location)
         await self.refused("invalid", self.s2.set_default_location("aws:nowhere"))
 

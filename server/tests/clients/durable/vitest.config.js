@@ -1,4 +1,4 @@
-// `make durable-streams` runs these tests.
+// `make durable-streams` runs these tests, and `make locations` those of that mode.
 
 /** Prints the line that .ci/run counts. */
 const countReporter = {
@@ -17,26 +17,40 @@ const conformance = (shape, proxy) =>
     sequence: { groupOrder: 1 },
   });
 
-export default {
+const oneCluster = [
+  conformance("node"),
+  conformance("cluster"),
+  // Not "caching": a cache on every request turns HEAD into GET.
+  ...(process.env.FULL ? ["default", "documented"] : []).map((proxy) => conformance("node", proxy)),
+  // Their load would disturb the suite's timing, so they come after it.
+  project("clients", {
+    include: ["{clients,cuts,failover,proxy}.test.js"],
+    execArgv: ["--experimental-eventsource"],
+    testTimeout: 600_000,
+    sequence: { groupOrder: 2 },
+  }),
+  ...(process.env.FULL
+    ? [project("tls", { include: ["cuts.test.js"], provide: { tls: true }, sequence: { groupOrder: 2 } })]
+    : []),
+];
+
+const locations = [
+  conformance("forwarded"),
+  ...["node", "cluster"].map((shape, index) =>
+    project(shape, {
+      include: ["locations/*.test.js"],
+      provide: { shape },
+      testTimeout: 600_000,
+      sequence: { groupOrder: 2 + index },
+    }),
+  ),
+];
+
+export default ({ mode }) => ({
   test: {
     reporters: ["default", countReporter],
     silent: "passed-only",
-    maxWorkers: 2,
-    projects: [
-      conformance("node"),
-      conformance("cluster"),
-      // Not "caching": a cache on every request turns HEAD into GET.
-      ...(process.env.FULL ? ["default", "documented"] : []).map((proxy) => conformance("node", proxy)),
-      // Their load would disturb the suite's timing, so they come after it.
-      project("clients", {
-        include: ["{clients,cuts,failover,proxy}.test.js"],
-        execArgv: ["--experimental-eventsource"],
-        testTimeout: 600_000,
-        sequence: { groupOrder: 2 },
-      }),
-      ...(process.env.FULL
-        ? [project("tls", { include: ["cuts.test.js"], provide: { tls: true }, sequence: { groupOrder: 2 } })]
-        : []),
-    ],
+    maxWorkers: mode === "locations" ? 1 : 2,
+    projects: mode === "locations" ? locations : oneCluster,
   },
-};
+});
