@@ -87,6 +87,14 @@ pub fn check(state: &dyn Read) {
             held.entry(id).or_default().basins += 1;
         }
     }
+    for (_, entry) in all_behind::<Directory>(state, Directory::PREFIX) {
+        for id in BTreeSet::from_iter(entry.holders)
+            .into_iter()
+            .filter(|_| entry.deleted_at_ms.is_none())
+        {
+            held.entry(id).or_default().basins += 1;
+        }
+    }
     let counted = all_behind::<TokenHoldings>(state, TokenHoldings::PREFIX);
     assert_eq!(BTreeMap::from_iter(counted), held);
 

@@ -1,5 +1,6 @@
 //! Tests of the model, on a state in memory.
 
+mod account;
 mod basins;
 mod chain;
 mod channels;

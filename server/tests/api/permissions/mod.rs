@@ -27,6 +27,7 @@ use self::table::{PUBLIC, Reach, Request, Row, Setup, rows};
 use self::world::{World, issue};
 use crate::http::access_tokens::{ROOT, node};
 use crate::http::support::unique;
+use crate::locations::{join, wait_until_refused};
 use crate::rules::tokens::short_lived;
 use crate::transport::*;
 
@@ -39,6 +40,8 @@ struct Checker {
     anybody: Caller,
     /// Callers whose token is not valid, and why.
     strangers: Vec<(&'static str, Caller)>,
+    /// A member cluster, which learns of revocations a moment later.
+    member: Option<Caller>,
     failures: RefCell<Vec<String>>,
 }
 
@@ -48,13 +51,9 @@ async fn every_request_needs_exactly_the_permissions_of_its_row() {
         settings.auth_metrics = Some(true);
         settings.audit = Some(AUDIT.parse().unwrap());
     });
-    let (checker, rows) = (&Checker::new(node.addr).await, rows());
-    let check = |row| async move {
-        if let Some(panic) = panic_message(checker.check(row)).await {
-            checker.fail(row, panic);
-        }
-    };
-    stream::iter(&rows).for_each_concurrent(16, check).await;
+    let (checker, rows) = (&Checker::new(node.addr, None).await, rows());
+    checker.check_all(&rows).await;
+    checker.reserves_location_changes().await;
     for path in PUBLIC {
         checker
             .anybody
@@ -79,6 +78,33 @@ async fn every_request_needs_exactly_the_permissions_of_its_row() {
     );
 }
 
+#[tokio::test]
+async fn a_forwarded_request_needs_the_same_permissions() {
+    let (home, member) = (
+        node(|_| {}),
+        node(|it| (it.location, it.audit) = (Some("eu".into()), AUDIT.parse().ok())),
+    );
+    join(&home, "eu", &member).await;
+    let mut rows = rows();
+    rows.retain(|row| row.name != "node metrics");
+    let (of_basins, of_account): (Vec<_>, _) = rows
+        .into_iter()
+        .partition(|row| row.reach[0] == Reach::Named && row.reach[2] != Reach::Named);
+    Caller::at(home.addr)
+        .with_token(ROOT)
+        .ok(Call::SetLocation("eu"))
+        .await;
+    for (entry, rows) in [(&home, of_basins), (&member, of_account)] {
+        let checker = Checker::new(entry.addr, Some(Caller::at(member.addr))).await;
+        checker.check_all(&rows).await;
+        assert!(
+            checker.failures.borrow().is_empty(),
+            "{}",
+            checker.failures.borrow().join("\n")
+        );
+    }
+}
+
 /// The transports that differ in the row's request.
 fn transports(row: &Row) -> Vec<Transport> {
     match row.request {
@@ -90,7 +116,7 @@ fn transports(row: &Row) -> Vec<Transport> {
 }
 
 impl Checker {
-    async fn new(addr: std::net::SocketAddr) -> Self {
+    async fn new(addr: std::net::SocketAddr, member: Option<Caller>) -> Self {
         let (root, anybody) = (Caller::at(addr).with_token(ROOT), Caller::at(addr));
         let revoked = issue(&root, "revoked", &Scope::all().into()).await;
         root.ok(Call::RevokeToken("revoked".into())).await;
@@ -110,8 +136,36 @@ impl Checker {
             root,
             anybody,
             strangers,
+            member,
             failures,
         }
+    }
+
+    async fn check_all(&self, rows: &[Row]) {
+        let check = |row| async move {
+            if let Some(panic) = panic_message(self.check(row)).await {
+                self.fail(row, panic);
+            }
+        };
+        stream::iter(rows).for_each_concurrent(16, check).await;
+    }
+
+    /// These two routes have no operation: one needs all permissions, and no token opens the other.
+    async fn reserves_location_changes(&self) {
+        let leave = || Call::Http(Method::POST, "/v1/account", json!({"action": "leave"}));
+        for operation in Operation::ALL {
+            let secret = issue(&self.root, &unique("almost"), &without(*operation)).await;
+            self.anybody.with_token(&secret).refuses(leave(), DENIED).await;
+        }
+        self.anybody.refuses(leave(), "authn").await;
+        self.root.refuses(leave(), "invalid").await;
+        self.anybody
+            .with_token(ROOT)
+            .refuses(
+                Call::Http(Method::POST, "/v1/account/peer", json!("status")),
+                "authn",
+            )
+            .await;
     }
 
     fn fail(&self, row: &Row, why: String) {
@@ -233,15 +287,17 @@ impl Checker {
         }
 
         let (id, gate) = (unique("leaked"), Gate::default());
-        let leaked = self
-            .anybody
-            .with_token(&issue(&self.root, &id, &Scope::all().into()).await);
+        let secret = issue(&self.root, &id, &Scope::all().into()).await;
+        let leaked = self.anybody.with_token(&secret);
         let api = world
             .caller(&leaked, transport)
             .with(|it| it.options.gate = Some(gate.clone()));
         let revoke = async {
             gate.reached.cancelled().await;
             self.root.ok(Call::RevokeToken(id)).await;
+            if let Some(member) = &self.member {
+                wait_until_refused(&member.with_token(&secret), "authn").await;
+            }
             // A node trusts a token for 1 ms after looking it up.
             sleep(Duration::from_millis(2)).await;
             gate.opened.cancel();

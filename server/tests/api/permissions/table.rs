@@ -285,6 +285,7 @@ pub fn rows() -> Vec<Row> {
         reads("basin usage", Stream, call(Call::BasinUsage(period())), &[Op::BasinMetrics], [Named, AllOrNone, Any], &[]),
         reads("stream usage", Stream, call(Call::StreamUsage(period())), &[Op::StreamMetrics], stream, &[]),
         reads("node metrics", Stream, get("/metrics"), &[Op::AccountMetrics], [AllOrNone, Any, Any], &[]),
+        reads("the clusters of the account", Stream, get("/v1/account"), &[Op::AccountMetrics], [All; 3], &[]),
         reads("the cell overview", Stream, get("/v1/cell"), &[Op::AccountMetrics], [All; 3], &[]),
     ]
 }

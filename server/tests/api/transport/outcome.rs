@@ -41,7 +41,7 @@ pub fn mapping(code: &str, message: &str) -> Mapping {
         "rate_limited" => (429, Code::ResourceExhausted),
         "other" => (500, Code::Unknown),
         "hot_server" => (502, Code::Unavailable),
-        "server_draining" => (503, Code::Unavailable),
+        "server_draining" | "unavailable" => (503, Code::Unavailable),
         _ => panic!("unexpected error {code}: {message}"),
     };
     let retryable = http >= 429;

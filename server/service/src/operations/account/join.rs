@@ -380,7 +380,7 @@ impl Frontend {
         }
         if !clashes.is_empty() {
             return Err(ServiceError::invalid(format!(
-                "other locations have {} of this cluster's basin names; copy those basins to new names and delete them first: {}",
+                "other locations have {} of this cluster's basin names; delete one basin of each pair first: {}",
                 clashes.len(),
                 clashes[..clashes.len().min(10)].join(", ")
             )));
@@ -500,4 +500,41 @@ fn checked_url(given: &str, plain: bool) -> Result<String, ServiceError> {
         )));
     }
     Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_only_a_scheme_and_a_host_and_is_encrypted_unless_local() {
+        for good in [
+            "https://eu.example",
+            "https://eu.example:8443",
+            "http://127.0.0.1:1",
+            "http://[::1]:1",
+        ] {
+            assert_eq!(
+                checked_url(&format!("{}/", good.to_uppercase()), false).as_deref(),
+                Ok(good)
+            );
+        }
+        for bad in [
+            "",
+            "eu.example",
+            "https://",
+            "https://a/v1",
+            "https://a?b",
+            "https://u:p@a",
+            "https://a:99999",
+            "ftp://a",
+            "https://a b",
+        ] {
+            assert!(checked_url(bad, true).is_err(), "{bad}");
+        }
+        assert!(
+            checked_url("http://eu.example", false).is_err()
+                && checked_url("http://eu.example", true).is_ok()
+        );
+    }
 }

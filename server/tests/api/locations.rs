@@ -1,0 +1,315 @@
+//! Standalone nodes that form one account. `permissions` sends every operation through the wrong one.
+
+use std::path::Path;
+use std::time::Duration;
+
+use millrace_api::access::Scope;
+use millrace_testkit::wait::eventually;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::http::access_tokens::{ROOT, node, require_tokens};
+use crate::http::support::{TestNode, input};
+use crate::transport::*;
+
+fn root(node: &TestNode) -> Caller {
+    Caller::at(node.addr).with_token(ROOT)
+}
+
+fn located(name: &str) -> TestNode {
+    node(|it| it.location = Some(name.into()))
+}
+
+fn located_in(dir: &Path, name: &str) -> TestNode {
+    TestNode::start_in(dir, |it| {
+        require_tokens(it);
+        it.location = Some(name.into());
+    })
+}
+
+fn action(body: Value) -> Call {
+    Call::Http(Method::POST, "/v1/account", body)
+}
+
+/// The requests that preview and confirm the joining.
+async fn invite(home: &TestNode, name: &str, member: &TestNode) -> [Call; 2] {
+    let added = root(home)
+        .ok(action(
+            json!({"action": "add", "location": name, "url": member.url(), "home_url": home.url()}),
+        ))
+        .await;
+    [false, true].map(|confirm| action(json!({"action": "join", "code": added["code"], "confirm": confirm})))
+}
+
+pub async fn join(home: &TestNode, name: &str, member: &TestNode) {
+    let [_, confirm] = invite(home, name, member).await;
+    root(member).ok(confirm).await;
+}
+
+/// With `eu` as the default location.
+async fn pair() -> (TestNode, TestNode) {
+    let (home, member) = (located("us"), located("eu"));
+    join(&home, "eu", &member).await;
+    root(&member).ok(Call::SetLocation("eu")).await;
+    (home, member)
+}
+
+/// Asks a route that the node answers itself.
+pub async fn wait_until_refused(api: &Caller, code: &str) {
+    let probe = || Call::Http(Method::GET, "/v1/import", Value::Null);
+    eventually(
+        code,
+        async || matches!(api.call(probe()).await, Err(Refusal::Code(actual, _)) if actual == code),
+    )
+    .await;
+}
+
+fn create_in(api: &Caller, location: &str) -> Call {
+    Call::Http(
+        Method::POST,
+        "/v1/basins",
+        json!({"basin": api.basin, "location": location, "config": {"create_stream_on_append": true}}),
+    )
+}
+
+/// The names by kind of effect, of a request that must have changed nothing.
+async fn preview(api: &Caller, call: Call) -> Value {
+    let response = api.ok(call).await;
+    assert_eq!(response["applied"], false);
+    response["effects"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| (it["kind"].as_str().unwrap(), it["names"].clone()))
+        .collect()
+}
+
+async fn listed(api: &Caller) -> Value {
+    api.ok(Call::ListBasins(List::new(&api.basin, "", 0))).await["items"][0].clone()
+}
+
+#[tokio::test]
+async fn large_encrypted_records_are_forwarded_in_every_transport() {
+    let (home, member) = pair().await;
+    let large = "x".repeat(600_000);
+    root(&home)
+        .through(ALL, async |api| {
+            let api = api
+                .new_basin(json!({"stream_cipher": "aegis-256"}))
+                .await
+                .new_stream(json!({}))
+                .await
+                .with(|it| it.options.key = Some([7; 32]));
+            for _ in 0..3 {
+                api.write(&[&large]).await;
+            }
+            let bodies = api.bodies("seq_num=0").await;
+            assert!(bodies[0] == large && bodies == api.moved_to(member.addr).bodies("seq_num=0").await);
+            assert_eq!(listed(&api).await["location"], "eu");
+        })
+        .await;
+}
+
+#[tokio::test]
+async fn a_stopping_node_acknowledges_exactly_the_inputs_that_it_forwarded() {
+    let (mut home, member) = pair().await;
+    let (basin, mut sessions) = (root(&home).new_basin(json!({})).await, Vec::new());
+    for transport in without_sdks(APPEND_SESSIONS) {
+        let api = basin.new_stream(json!({})).await.over(transport);
+        let follower = api.new_stream(json!({})).await.follow("").await.unwrap();
+        sessions.push((api.append_session().await.unwrap(), follower, api));
+    }
+    for (session, ..) in &mut sessions {
+        (0..50).for_each(|_| session.submit(input(&["x"])));
+        session.ack().await;
+    }
+    home.begin_stop();
+    for (mut session, mut follower, api) in sessions {
+        let mut acknowledged = 1;
+        while session
+            .next()
+            .await
+            .expect("no clean end")
+            .map_err(|it| it.refused("server_draining"))
+            .is_ok()
+        {
+            acknowledged += 1;
+        }
+        assert_eq!(api.moved_to(member.addr).tail().await.seq_num, acknowledged);
+        follower.failure().await.refused("server_draining");
+    }
+}
+
+#[tokio::test]
+async fn a_name_is_unique_until_its_basin_is_purged() {
+    let (home, member) = pair().await;
+    let api = root(&member);
+    assert!(
+        api.refuses(create_in(&api, "mars"), "invalid")
+            .await
+            .contains("eu, us")
+    );
+    api.ok(create_in(&api, "eu")).await;
+    api.write(&["old"]).await;
+    api.refuses(create_in(&api, "us"), "resource_already_exists")
+        .await;
+    api.refuses(
+        Call::Http(Method::PUT, "/v1/basins/{basin}", json!({"location": "us"})),
+        "invalid",
+    )
+    .await;
+    let usage = api
+        .moved_to(home.addr)
+        .ok(Call::Http(
+            Method::GET,
+            "/v1/metrics?set=active-basins",
+            Value::Null,
+        ))
+        .await;
+    assert_eq!(usage["values"][0]["label"]["values"], json!([api.basin]));
+    api.ok(Call::DeleteBasin).await;
+    let entry = listed(&api).await;
+    assert!(entry.is_null() || entry["deleted_at"].is_string(), "{entry}");
+    eventually("the basin is purged", async || {
+        api.call(Call::GetBasin).await.is_err()
+    })
+    .await;
+    api.ok(create_in(&api, "us")).await;
+    api.write(&["new"]).await;
+    assert_eq!(api.moved_to(home.addr).bodies("seq_num=0").await, ["new"]);
+}
+
+#[tokio::test]
+async fn joining_and_leaving_show_their_losses_first_and_keep_the_data() {
+    let (home, member) = (located("us"), located("eu"));
+    let (kept, clash) = (root(&member), root(&member).new_basin(json!({})).await);
+    kept.ok(create_in(&kept, "eu")).await;
+    let own = kept.issue(json!({"id": "own", "scope": Scope::all()})).await;
+    clash.moved_to(home.addr).ok(Call::CreateBasin(json!({}))).await;
+    let [ask, confirm] = invite(&home, "eu", &member).await;
+    assert!(
+        kept.refuses(confirm.clone(), "invalid")
+            .await
+            .contains(&clash.basin)
+    );
+    clash.ok(Call::DeleteBasin).await;
+    eventually("the basin is purged", async || listed(&clash).await.is_null()).await;
+    assert_eq!(preview(&kept, ask).await, json!({"tokens_lost": ["own"]}));
+    own.write(&["x"]).await;
+    own.ok(confirm.clone()).await;
+    wait_until_refused(&own, "authn").await;
+    assert!(
+        kept.refuses(confirm, "unavailable")
+            .await
+            .contains("used or expired")
+    );
+    assert_eq!(kept.moved_to(home.addr).bodies("seq_num=0").await, ["x"]);
+
+    let impostor = located("eu");
+    let [_, confirm] = invite(&home, "eu", &impostor).await;
+    assert!(
+        root(&impostor)
+            .refuses(confirm, "invalid")
+            .await
+            .contains("another cluster is running")
+    );
+
+    let effects = preview(&kept, action(json!({"action": "leave"}))).await;
+    assert_eq!(
+        (&effects["tokens_lost"], &effects["names_freed"]),
+        (&json!(["root"]), &json!([kept.basin]))
+    );
+    kept.ok(action(json!({"action": "leave", "confirm": true}))).await;
+    kept.refuses(Call::GetBasin, "authn").await;
+    kept.moved_to(home.addr)
+        .refuses(Call::GetBasin, "basin_not_found")
+        .await;
+}
+
+#[tokio::test]
+async fn a_member_outlives_its_home_and_replaces_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (home, member, third) = (located_in(dir.path(), "us"), located("eu"), located("ap"));
+    join(&home, "ap", &third).await;
+    join(&home, "eu", &member).await;
+    let (near, far, fresh) = (root(&member), root(&member), root(&member));
+    for (api, location) in [(&near, "eu"), (&far, "us")] {
+        api.ok(create_in(api, location)).await;
+    }
+    far.write(&["far"]).await;
+    let leaked = near.issue(json!({"id": "leaked", "scope": Scope::all()})).await;
+    leaked.write(&["x"]).await;
+    leaked.moved_to(third.addr).write(&["x"]).await;
+    let promote = || action(json!({"action": "promote", "confirm": true}));
+    near.refuses(promote(), "invalid").await;
+
+    drop(home);
+    near.moved_to(third.addr).write(&["x"]).await;
+    near.refuses(Call::ListLocations, "unavailable").await;
+    far.append(input(&["x"])).await.refused("hot_server");
+    let revoked = near
+        .ok(Call::Http(
+            Method::DELETE,
+            "/v1/access-tokens/leaked?local=true",
+            Value::Null,
+        ))
+        .await;
+    assert_eq!(revoked["pending"], true);
+    leaked.call(Call::GetBasin).await.unwrap_err();
+
+    near.ok(promote()).await;
+    assert!(
+        fresh
+            .refuses(create_in(&fresh, "eu"), "unavailable")
+            .await
+            .contains("location ap")
+    );
+    join(&member, "ap", &third).await;
+    fresh.ok(create_in(&fresh, "ap")).await;
+
+    let former = located_in(dir.path(), "us");
+    wait_until_refused(&root(&former), "unavailable").await;
+    join(&member, "us", &former).await;
+    assert_eq!(far.bodies("seq_num=0").await, ["far"]);
+    for node in [&former, &member, &third] {
+        wait_until_refused(&leaked.moved_to(node.addr), "authn").await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_stops_serving_after_the_grace_period() {
+    let (home, member) = (
+        located("us"),
+        node(|it| (it.location, it.home_grace) = (Some("eu".into()), Some(Duration::from_secs(10)))),
+    );
+    join(&home, "eu", &member).await;
+    let api = root(&member).over(Transport::S2sHttp2);
+    api.ok(create_in(&api, "eu")).await;
+    api.write(&["x"]).await;
+    let mut follower = api.follow("").await.unwrap();
+    drop(home);
+    assert!(
+        follower
+            .failure()
+            .await
+            .refused("unavailable")
+            .contains("home-grace")
+    );
+    api.refuses_records("unavailable").await;
+}
+
+#[tokio::test]
+async fn a_client_cannot_pose_as_a_cluster() {
+    let (_home, member) = pair().await;
+    root(&member)
+        .through(&[Transport::Json, Transport::Grpc], async |api| {
+            let headers = vec![
+                ("millrace-cluster", "A".repeat(43)),
+                ("millrace-forwarded", r#"{"is_http_10":false}"#.into()),
+            ];
+            api.with(|it| it.options.headers = headers)
+                .refuses_records("hot_server")
+                .await;
+        })
+        .await;
+}
