@@ -9,7 +9,7 @@ tests:
       - {series: 'millrace_condition{job="millrace",instance="b",name="home_unreachable"}', values: 0x2 1x2 0x30}
       - {series: 'millrace_condition{job="millrace",instance="a",name="location_unreachable"}', values: 0x5 1x5 0x30}
       - {series: 'millrace_condition{job="millrace",instance="a",name="account_detached"}', values: 0x11 1 0x30}
-      - {series: 'millrace_condition{job="millrace",instance="b",name="account_detached"}', values: 0x11 1 0x30}
+      - {series: 'millrace_condition{job="millrace",instance="b",name="account_lost"}', values: 0x11 1 0x30}
       - {series: 'millrace_condition{job="millrace",instance="a",name="basin_disowned"}', values: 0x12 1 0x30}
     promql_expr_test:
       - expr: &firing sum by (alertname, severity, location) (ALERTS{alertstate="firing"})

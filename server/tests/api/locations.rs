@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use millrace_api::access::Scope;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::Settings;
 use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -17,7 +19,7 @@ fn root(node: &TestNode) -> Caller {
 }
 
 fn located(name: &str) -> TestNode {
-    node(|it| it.location = Some(name.into()))
+    node(|it| (it.location, it.housekeeping_interval) = (Some(name.into()), Some(Duration::from_millis(200))))
 }
 
 fn located_in(dir: &Path, name: &str) -> TestNode {
@@ -62,6 +64,15 @@ pub async fn wait_until_refused(api: &Caller, code: &str) {
         async || matches!(api.call(probe()).await, Err(Refusal::Code(actual, _)) if actual == code),
     )
     .await;
+}
+
+fn usage_of(path: &str) -> Call {
+    let now = Env::system().now().as_secs();
+    Call::Http(
+        Method::GET,
+        format!("{path}&start={}&end={}", now - 3600, now + 60).leak(),
+        Value::Null,
+    )
 }
 
 fn create_in(api: &Caller, location: &str) -> Call {
@@ -160,11 +171,7 @@ async fn a_name_is_unique_until_its_basin_is_purged() {
     .await;
     let usage = api
         .moved_to(home.addr)
-        .ok(Call::Http(
-            Method::GET,
-            "/v1/metrics?set=active-basins",
-            Value::Null,
-        ))
+        .ok(usage_of("/v1/metrics?set=active-basins"))
         .await;
     assert_eq!(usage["values"][0]["label"]["values"], json!([api.basin]));
     api.ok(Call::DeleteBasin).await;
@@ -177,6 +184,14 @@ async fn a_name_is_unique_until_its_basin_is_purged() {
     api.ok(create_in(&api, "us")).await;
     api.write(&["new"]).await;
     assert_eq!(api.moved_to(home.addr).bodies("seq_num=0").await, ["new"]);
+    eventually("the usage of both basins is reported", async || {
+        let usage = api
+            .ok(usage_of("/v1/metrics/{basin}?set=append-throughput"))
+            .await;
+        let points = usage["values"][0]["accumulation"]["values"].as_array().unwrap();
+        points.iter().map(|it| it[1].as_u64().unwrap()).sum::<u64>() == 2 * 11
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -204,6 +219,15 @@ async fn joining_and_leaving_show_their_losses_first_and_keep_the_data() {
             .contains("used or expired")
     );
     assert_eq!(kept.moved_to(home.addr).bodies("seq_num=0").await, ["x"]);
+
+    let mistyped =
+        json!({"action": "add", "location": "ap", "url": "http://localhost:1", "home_url": member.url()});
+    assert!(
+        root(&home)
+            .refuses(action(mistyped), "invalid")
+            .await
+            .contains("does not lead to this cluster")
+    );
 
     let impostor = located("eu");
     let [_, confirm] = invite(&home, "eu", &impostor).await;
@@ -278,10 +302,17 @@ async fn a_member_outlives_its_home_and_replaces_it() {
 
 #[tokio::test]
 async fn a_member_stops_serving_after_the_grace_period() {
-    let (home, member) = (
-        located("us"),
-        node(|it| (it.location, it.home_grace) = (Some("eu".into()), Some(Duration::from_secs(10)))),
-    );
+    tokio::join!(outlast_grace(require_tokens), outlast_grace(|_| {}));
+}
+
+async fn outlast_grace(auth: fn(&mut Settings)) {
+    let start = |name: &str| {
+        TestNode::start(|it| {
+            auth(it);
+            (it.location, it.home_grace) = (Some(name.into()), Some(Duration::from_secs(10)));
+        })
+    };
+    let (home, member) = (start("us"), start("eu"));
     join(&home, "eu", &member).await;
     let api = root(&member).over(Transport::S2sHttp2);
     api.ok(create_in(&api, "eu")).await;
@@ -296,6 +327,34 @@ async fn a_member_stops_serving_after_the_grace_period() {
             .contains("home-grace")
     );
     api.refuses_records("unavailable").await;
+}
+
+#[tokio::test]
+async fn a_member_starts_without_its_home_and_creates_its_new_basins_later() {
+    let dir = tempfile::tempdir().unwrap();
+    let (home, member) = (located("us"), located_in(&dir.path().join("eu"), "eu"));
+    join(&home, "eu", &member).await;
+    drop((home, member));
+    let init = dir.path().join("init.toml");
+    std::fs::write(
+        &init,
+        "[[basins]]\nname = 'declared-basin'\nstreams = [{ name = 's' }]",
+    )
+    .unwrap();
+    // The account requires tokens although this node's settings no longer do.
+    let member = TestNode::start_in(&dir.path().join("eu"), |it| {
+        (it.init_file, it.audit) = (Some(init), "new-audit".parse().ok());
+    });
+    Caller::at(member.addr)
+        .refuses(Call::ListLocations, "authn")
+        .await;
+    root(&member)
+        .ok(action(json!({"action": "promote", "confirm": true})))
+        .await;
+    for (basin, stream) in [("declared-basin", "s"), ("new-audit", "events")] {
+        let api = root(&member).in_basin(basin).on(stream);
+        eventually(basin, async || api.call(Call::GetStream).await.is_ok()).await;
+    }
 }
 
 #[tokio::test]

@@ -172,7 +172,7 @@ pub static LOCATION_UNREACHABLE: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
-/// This cluster no longer follows its account, and needs an operator.
+/// This cluster no longer follows its account, but still serves.
 pub static ACCOUNT_DETACHED: Rule = rule(
     "account_detached",
     Level::ERROR,
@@ -180,6 +180,8 @@ pub static ACCOUNT_DETACHED: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// This cluster refuses all clients: it was removed from its account, or `home-grace` has passed.
+pub static ACCOUNT_LOST: Rule = rule("account_lost", Level::ERROR, 0, Unready::Never, Status::Degraded);
 /// This cluster has a basin whose name belongs to another location.
 pub static BASIN_DISOWNED: Rule = rule("basin_disowned", Level::ERROR, 10, Unready::Never, Status::Remark);
 /// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.
@@ -249,7 +251,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 38] = [
+pub static RULES: [&Rule; 39] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -274,6 +276,7 @@ pub static RULES: [&Rule; 38] = [
     &HOME_UNREACHABLE,
     &LOCATION_UNREACHABLE,
     &ACCOUNT_DETACHED,
+    &ACCOUNT_LOST,
     &BASIN_DISOWNED,
     &UNFLUSHED,
     &DISK_LOW,

@@ -1,18 +1,22 @@
 //! What a start does for the audit log.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_service::audit::{Actor, Audit, Subject, Writer};
+use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext, NodeError};
 use crate::security::Follower;
 
+const HOME_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// An audit log whose events are queued until the node can append.
@@ -20,6 +24,19 @@ pub(super) struct PendingLog {
     basin: BasinName,
     retention: Option<Duration>,
     writer: Writer,
+}
+
+impl PendingLog {
+    /// A new basin needs the account's home, which may be down, or need this node to serve.
+    async fn open_later(self, frontend: Arc<Frontend>, stop: CancellationToken) {
+        tracing::warn!(basin = %self.basin, "the audit basin is not created yet; queueing its events and retrying");
+        match self.writer.prepare(&frontend, self.retention).await {
+            Ok(()) => self.writer.run(frontend, stop).await,
+            Err(error) => {
+                tracing::error!(%error, "failed to open the audit log; its events are lost until a restart");
+            }
+        }
+    }
 }
 
 /// In a cluster, the settings of `security` replace the node's own.
@@ -52,8 +69,17 @@ impl Components<'_> {
         let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.tasks);
         if let Some(log) = log {
             wait_for_deletion(&context.meta, &log.basin, self.runner.run(self.deletion())).await?;
-            log.writer.prepare(frontend, log.retention).await?;
-            tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
+            let is_joined = matches!(context.clusters.account(), Ok(Some(_)));
+            tokio::select! {
+                biased;
+                prepared = log.writer.prepare(frontend, log.retention) => {
+                    prepared?;
+                    tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
+                }
+                () = sleep(HOME_TIMEOUT), if is_joined => {
+                    tasks.spawn(log.open_later(frontend.clone(), stop.clone()));
+                }
+            }
         }
         if let Some(security) = security {
             security.start(frontend, &context.lifecycle, tasks, stop).await?;

@@ -329,7 +329,7 @@ impl Node {
         let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
         warnings::log(config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
-        tasks.spawn(context.clusters.clone().mirror());
+        tasks.spawn(context.clusters.clone().run());
 
         // Stores and caches.
         let stores = stores::open(&context, &membership, data_dir.as_ref(), &mut tasks).await?;
@@ -357,7 +357,10 @@ impl Node {
         node.start_audit(audit_log, security, has_new_root, &mut tasks)
             .await?;
         if let Some(path) = &config.init_file {
-            let converged = Declaration::read(path)?.apply(&node.frontend).await?;
+            let mut declaration = Declaration::read(path)?;
+            let deferred = declaration.take_deferred(&node.frontend).await;
+            tasks.spawn(deferred.apply_later(node.frontend.clone()));
+            let converged = declaration.apply(&node.frontend).await?;
             tracing::info!(?converged, path = %path.display(), "applied the init file");
         }
         if let Some(policy) = &policy {

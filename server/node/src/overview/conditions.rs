@@ -122,7 +122,10 @@ fn remedy(name: &str) -> &'static str {
             "Run `millrace location list`, then start that cluster or fix its network or certificate."
         }
         "account_detached" => {
-            "Run `millrace location list` for the cause, then join the account again or leave it."
+            "Run `millrace location list` for the cause, then join the account again or promote a member."
+        }
+        "account_lost" => {
+            "Start the home, promote a member, or raise `home-grace`. A removed cluster must join again."
         }
         "basin_disowned" => {
             "Back up the basin if it is needed, then delete it through a node's local socket."

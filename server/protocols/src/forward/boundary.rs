@@ -1,5 +1,7 @@
 //! Finds the ends of length-prefixed messages in bytes that pass through, without keeping them.
 
+const S2S_TERMINAL: u8 = 0x80;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Framing {
     S2s,
@@ -12,6 +14,8 @@ pub(super) struct Boundary {
     prefix: (usize, u32),
     /// Bytes of its content that are still to come.
     remaining: usize,
+    /// The first byte of the latest message's content.
+    flags: Option<u8>,
 }
 
 impl Boundary {
@@ -20,11 +24,17 @@ impl Boundary {
             framing,
             prefix: (0, 0),
             remaining: 0,
+            flags: None,
         }
     }
 
     pub fn is_reached(&self) -> bool {
         self.prefix.0 == 0 && self.remaining == 0
+    }
+
+    /// Whether the session has sent its error.
+    pub fn is_terminal(&self) -> bool {
+        self.framing == Framing::S2s && self.flags.is_some_and(|it| it & S2S_TERMINAL != 0)
     }
 
     /// Returns how many of the bytes have passed: all, or with `stops` only those up to the next boundary.
@@ -34,12 +44,14 @@ impl Boundary {
         while at < bytes.len() && !(stops && self.is_reached()) {
             let content = self.remaining.min(bytes.len() - at);
             if content > 0 {
+                self.flags.get_or_insert(bytes[at]);
                 (self.remaining, at) = (self.remaining - content, at + content);
                 continue;
             }
             self.prefix = (self.prefix.0 + 1, self.prefix.1 << 8 | u32::from(bytes[at]));
             at += 1;
             if self.prefix.0 == prefix_len {
+                self.flags = None;
                 self.remaining = std::mem::take(&mut self.prefix).1 as usize;
             }
         }

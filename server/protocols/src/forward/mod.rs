@@ -146,9 +146,7 @@ pub(crate) async fn destination(
             let located = clusters.locate(basin, was_forwarded).await;
             located.map_err(|error| not_applied(format!("failed to locate basin {basin:?} ({error})")))?
         }
-        (Target::Home, Some(account)) if !account.is_home() => {
-            Some(Peer::of(&account, &account.roster.home)?)
-        }
+        (Target::Home, Some(account)) if !account.is_home() => Some(Peer::home(&account)?),
         _ => None,
     };
     match peer {
@@ -211,7 +209,7 @@ pub(crate) async fn send(
             .of(payer)
             .lease_now(REQUEST_BYTES + extra_head_bytes(&parts.uri, &parts.headers))?;
         let lane = if is_complete || (shape.kind == Kind::Read && shape.framing == Some(Framing::Grpc)) {
-            Lane::Shared
+            Lane::Download(payer.family())
         } else {
             Lane::Upload(payer)
         };

@@ -8,7 +8,6 @@
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -30,6 +29,7 @@ use millrace_server_service::clusters::{OpenRequest, Pool};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
 
 use super::boundary::Boundary;
 use super::{Framing, Kind, Shape, not_applied};
@@ -42,6 +42,8 @@ const REVOCATION_GRACE: Duration = Duration::from_secs(2);
 type Output = mpsc::Sender<Result<Frame<Bytes>, ServiceError>>;
 /// The response's head, and whether it has no body.
 type Head = Result<(Response<()>, bool), ServiceError>;
+/// The response's trailers.
+type End = Result<Option<HeaderMap>, ServiceError>;
 
 pub(super) struct Relay {
     pub access: Access,
@@ -92,7 +94,7 @@ impl Relay {
         head: oneshot::Sender<Head>,
         output: Output,
     ) {
-        let (mut head, is_input_cut) = (Some(head), AtomicBool::new(false));
+        let (mut head, mut cut) = (Some(head), None);
         let mut unsent = Unsent {
             bytes: BytesMut::new(),
             lease: self.access.responses().lease(),
@@ -100,7 +102,7 @@ impl Relay {
         };
         let mut ended = tokio::select! {
             biased;
-            Err(error) = self.upload(intake, &mut request.body, &is_input_cut) => Err(error),
+            Err(error) = self.upload(intake, &mut request.body, &mut cut) => Err(error),
             ended = self.download(&mut request.response, &mut head, &mut unsent, &output) => ended,
             error = self.revoked() => Err(error),
         };
@@ -114,9 +116,10 @@ impl Relay {
                 .as_ref()
                 .is_none_or(|it| it.get("grpc-status").is_some_and(|it| it == "0"))
         };
-        if is_input_cut.load(Relaxed) && unsent.boundary.is_some() && ended.as_ref().is_ok_and(has_succeeded)
-        {
-            ended = Err(ServiceError::draining());
+        match (&unsent.boundary, cut) {
+            (Some(boundary), _) if boundary.is_terminal() && boundary.is_reached() => ended = Ok(None),
+            (Some(_), Some(why)) if ended.as_ref().is_ok_and(has_succeeded) => ended = why,
+            _ => {}
         }
         if !unsent.bytes.is_empty() {
             let _ = output.send(Ok(unsent.take())).await;
@@ -138,11 +141,12 @@ impl Relay {
     }
 
     /// Fails only because of the client. If the other cluster takes no more, its response says why.
+    /// If it ends a session's input early, `cut` is what follows the last acknowledgement.
     async fn upload(
         &self,
         intake: Option<Intake>,
         to: &mut SendStream<Bytes>,
-        is_cut: &AtomicBool,
+        cut: &mut Option<End>,
     ) -> Result<(), ServiceError> {
         let Some(mut intake) = intake else { return Ok(()) };
         let mut boundary = self
@@ -151,9 +155,13 @@ impl Relay {
             .filter(|_| self.shape.kind == Kind::AppendSession)
             .map(Boundary::new);
         let (mut drained, mut stops) = (pin!(self.access.drained()), false);
+        let mut has_sent = false;
         loop {
+            if stops && !has_sent {
+                return Err(ServiceError::draining());
+            }
             if stops && boundary.as_ref().is_some_and(Boundary::is_reached) {
-                is_cut.store(true, Relaxed);
+                *cut = Some(Err(ServiceError::draining()));
                 break;
             }
             let chunk = tokio::select! {
@@ -167,6 +175,13 @@ impl Relay {
             let mut chunk = match chunk {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => break,
+                // This node has refused a message. Only whole ones get here.
+                Err(Unreceived::Broken(error))
+                    if boundary.is_some() && self.shape.framing == Some(Framing::Grpc) =>
+                {
+                    *cut = Some(Ok(Some(trailers(&Status::from_error(error.into())))));
+                    break;
+                }
                 Err(Unreceived::Broken(error)) => {
                     return Err(self.failed(format!("failed to receive the request: {error}")));
                 }
@@ -175,6 +190,7 @@ impl Relay {
             if let Some(boundary) = &mut boundary {
                 chunk.truncate(boundary.advance(&chunk, stops));
             }
+            has_sent = true;
             if self.send_chunk(chunk, to).await.is_none() {
                 return Ok(());
             }
@@ -203,14 +219,13 @@ impl Relay {
         Some(())
     }
 
-    /// Returns the trailers.
     async fn download(
         &self,
         response: &mut ResponseFuture,
         head: &mut Option<oneshot::Sender<Head>>,
         unsent: &mut Unsent,
         output: &Output,
-    ) -> Result<Option<HeaderMap>, ServiceError> {
+    ) -> End {
         let response = tokio::select! {
             biased;
             response = response => response,
@@ -243,7 +258,7 @@ impl Relay {
         is_endless: bool,
         unsent: &mut Unsent,
         output: &Output,
-    ) -> Result<Option<HeaderMap>, ServiceError> {
+    ) -> End {
         let (mut drained, mut stops) = (pin!(self.access.drained().fuse()), false);
         // A complete response may be followed by a reset, which only stops the upload.
         while !body.is_end_stream() {
@@ -312,10 +327,14 @@ fn error_frame(error: ServiceError, framing: Option<Framing>) -> Result<Frame<By
     match framing {
         None => Err(error),
         Some(Framing::S2s) => Ok(Frame::data(frames::terminal(&error))),
-        Some(Framing::Grpc) => {
-            let mut trailers = HeaderMap::new();
-            status(&error).add_header(&mut trailers).map_err(|_| error)?;
-            Ok(Frame::trailers(trailers))
-        }
+        Some(Framing::Grpc) => Ok(Frame::trailers(trailers(&status(&error)))),
     }
+}
+
+fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    status
+        .add_header(&mut trailers)
+        .expect("a status is escaped where a header cannot hold it");
+    trailers
 }

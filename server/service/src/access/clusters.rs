@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::{Access, Entrance, User};
 use crate::audit::Subject;
+use crate::auth::root;
 use crate::clusters::{Clusters, PeerCall, PeerError, Sender, unavailable};
 use crate::context::RequestContext;
 use crate::operations::account::{AccountStatus, LocationRequest, LocationResponse};
@@ -25,7 +26,7 @@ impl Entrance {
     pub async fn admit_cluster(&self, request: &Parts) -> Result<Sender, PeerError> {
         let sender = self.clusters().sender(&request.headers).await?;
         if let Some(connection) = &RequestContext::of(&request.extensions).connection {
-            connection.set(User::Anybody);
+            connection.set(User::Cluster);
         }
         Ok(sender)
     }
@@ -43,6 +44,12 @@ impl Access {
 
     pub fn may_change_locations(&self) -> Result<(), ServiceError> {
         if self.ctx.caller.is_unrestricted() {
+            // A cluster that has stopped serving may have missed revocations. Its operator still needs a way in.
+            if let Some(account) = self.frontend.clusters.account()?
+                && self.ctx.caller.lineage().any(|id| id.as_str() != root::ID)
+            {
+                self.frontend.clusters.may_serve(&account)?;
+            }
             return self.ctx.caller.check();
         }
         let error = ServiceError::new(

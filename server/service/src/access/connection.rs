@@ -13,6 +13,8 @@ pub enum User {
     Unknown,
     /// The node asks for no token.
     Anybody,
+    /// Another cluster of the account.
+    Cluster,
     Token(AccessTokenId),
 }
 

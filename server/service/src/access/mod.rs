@@ -73,7 +73,12 @@ impl Access {
 
     /// Resolves when the caller's token or read link is not valid any more.
     pub fn ending(&self) -> Ending {
-        self.ctx.caller.ending().or_at(self.link_deadline)
+        let of_guest = if self.has_token() {
+            None
+        } else {
+            self.frontend.clusters.guest_ending()
+        };
+        self.ctx.caller.ending().or(of_guest).or_at(self.link_deadline)
     }
 
     /// Resolves when draining begins. Cancel safe.

@@ -25,7 +25,7 @@ use millrace_server_base::text_file;
 
 use super::Secret;
 
-pub(super) const ID: &str = "root";
+pub(crate) const ID: &str = "root";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RootTokenError {

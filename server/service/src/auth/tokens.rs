@@ -76,18 +76,30 @@ struct InUse {
 }
 
 /// A caller who was admitted while authentication was off, until it is turned on.
-#[derive(Clone)]
-pub(super) struct Guest(Arc<InUse>);
+#[derive(Clone, Default)]
+pub(crate) struct Guest(Arc<InUse>);
 
 impl Guest {
     pub(super) fn check(&self) -> Result<(), ServiceError> {
         self.0.why.get().cloned().map_or(Ok(()), Err)
     }
 
-    pub(super) fn ending(&self) -> Ending {
+    pub(crate) fn end(self, why: ServiceError) {
+        let _ = self.0.why.set(why);
+        self.0.over.cancel();
+    }
+
+    pub(crate) fn ending(&self) -> Ending {
         let in_use = self.0.clone();
         let over = Box::pin(in_use.over.clone().cancelled_owned());
-        Ending(Some(Box::new(Waiting { in_use, over })), None)
+        Ending(
+            Some(Box::new(Waiting {
+                in_use,
+                over,
+                also: Ending::never(),
+            })),
+            None,
+        )
     }
 }
 
@@ -116,8 +128,7 @@ impl Tokens {
             return;
         }
         if let Some(guests) = self.guests.swap((!api).then(Arc::default)) {
-            let _ = guests.why.set(turned_on());
-            guests.over.cancel();
+            Guest(guests).end(turned_on());
         }
     }
 
@@ -342,7 +353,14 @@ impl Tokens {
             }
         };
         let over = Box::pin(in_use.over.clone().cancelled_owned());
-        Ending(Some(Box::new(Waiting { in_use, over })), None)
+        Ending(
+            Some(Box::new(Waiting {
+                in_use,
+                over,
+                also: Ending::never(),
+            })),
+            None,
+        )
     }
 }
 
@@ -353,6 +371,7 @@ pub struct Ending(Option<Box<Waiting>>, Option<Pin<Box<Sleep>>>);
 struct Waiting {
     in_use: Arc<InUse>,
     over: Pin<Box<WaitForCancellationFutureOwned>>,
+    also: Ending,
 }
 
 impl Ending {
@@ -364,6 +383,20 @@ impl Ending {
     /// Also resolves when the caller's read link expires, if there is one.
     pub(crate) fn or_at(self, link_deadline: Option<Instant>) -> Self {
         Self(self.0, link_deadline.map(|at| Box::pin(sleep_until(at))))
+    }
+
+    /// Also resolves with `other`, which must not be a combination itself.
+    pub(crate) fn or(self, other: Option<Self>) -> Self {
+        match other.and_then(|it| it.0) {
+            Some(waiting) => Self(
+                Some(Box::new(Waiting {
+                    also: self,
+                    ..*waiting
+                })),
+                None,
+            ),
+            None => self,
+        }
     }
 
     pub fn is_never(&self) -> bool {
@@ -386,7 +419,7 @@ impl Future for Ending {
             return Poll::Pending;
         };
         if !waiting.in_use.over.is_cancelled() && waiting.over.as_mut().poll(cx).is_pending() {
-            return Poll::Pending;
+            return Pin::new(&mut waiting.also).poll(cx);
         }
         Poll::Ready(waiting.in_use.why.get().cloned().unwrap_or_else(unknown))
     }

@@ -16,7 +16,7 @@ use millrace_metadata::codec::{Proto, from_proto, strictly};
 use millrace_metadata::command::{BasinProvisioned, CreateBasin, MirrorAccount};
 use millrace_metadata::pb;
 use millrace_metadata::record::account::{
-    Account, ClusterSecret, DirectoryEntry, LocalRevocation, MirrorCursor, Roster, SecretHash,
+    Account, ClusterSecret, DirectoryEntry, LocalRevocation, MirrorCursor, Roster, SecretHash, Standing,
 };
 use millrace_server_base::error::ServiceError;
 use prost::Message;
@@ -25,7 +25,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::timeout;
 
 use super::{Clusters, Lane, unavailable};
-use crate::operations::usage::{AccountSet, Asked};
+use crate::operations::usage::{AccountSet, Asked, BasinSet};
 
 pub const PEER_PATH: &str = "/v1/account/peer";
 pub const CREDENTIAL: HeaderName = HeaderName::from_static("millrace-cluster");
@@ -70,6 +70,11 @@ pub enum PeerCall {
         basins: Names,
         totals: bool,
     },
+    BasinUsage {
+        basin: BasinName,
+        set: BasinSet,
+        asked: Asked,
+    },
     /// To the home, with an invitation: its roster and cursor.
     Enroll(Enrollment),
     /// To the home: nothing.
@@ -83,6 +88,8 @@ pub struct Status {
     pub version: u32,
     pub audit: Option<BasinName>,
     pub has_diverged: bool,
+    /// Why its mirror fails, if the answering node knows.
+    pub problem: Option<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -204,6 +211,14 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Fails unless this cluster mirrors the home, since a change there would not take effect here.
+    pub fn home(account: &Account) -> Result<Self, ServiceError> {
+        if account.standing != Standing::Joined {
+            return Err(unavailable("this cluster no longer follows the account's home"));
+        }
+        Self::of(account, &account.roster.home)
+    }
+
     pub fn of(account: &Account, location: &LocationName) -> Result<Self, ServiceError> {
         let cluster = account
             .roster

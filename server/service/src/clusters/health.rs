@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use millrace_metadata::record::account::Standing;
 use millrace_server_base::lifecycle::condition::{
-    ACCOUNT_DETACHED, BASIN_DISOWNED, HOME_UNREACHABLE, LOCATION_UNREACHABLE, Rule,
+    ACCOUNT_DETACHED, ACCOUNT_LOST, BASIN_DISOWNED, HOME_UNREACHABLE, LOCATION_UNREACHABLE, Rule,
 };
 use millrace_server_base::metrics::{Registry, Samples};
 
@@ -28,6 +28,10 @@ impl Clusters {
         };
     }
 
+    pub(crate) fn problem(&self, problem: Problem) -> Option<String> {
+        self.problems.lock().get(&problem).cloned()
+    }
+
     pub fn conditions(&self) -> Vec<(&'static Rule, String)> {
         let rule = |problem: &Problem| match problem {
             Problem::Mirror | Problem::Reports => &HOME_UNREACHABLE,
@@ -41,7 +45,9 @@ impl Clusters {
                 .map(|(problem, why)| (rule(problem), why.clone())),
         );
         found.dedup_by_key(|(rule, _)| rule.name);
-        found.extend(self.detachment().map(|why| (&ACCOUNT_DETACHED, why.to_owned())));
+        let refuses = matches!(self.account(), Ok(Some(account)) if self.may_serve(&account).is_err());
+        let rule = if refuses { &ACCOUNT_LOST } else { &ACCOUNT_DETACHED };
+        found.extend(self.detachment().map(|why| (rule, why.to_owned())));
         found
     }
 

@@ -8,12 +8,13 @@ use millrace_metadata::command::{MirrorAccount, SetAccount};
 use millrace_metadata::record::account::{Account, Standing};
 use millrace_raft::error::MetaError;
 use millrace_server_base::error::ServiceError;
-use tokio::sync::Mutex;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::{Clusters, Encoded, Peer, PeerCall, PeerError, Problem, Status, unavailable};
 
 const POLL_WAIT: Duration = Duration::from_secs(2);
+const REJOIN_TIME: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// An idle member records its contact with the home at least this often.
 const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -23,45 +24,51 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(super) struct CatchUps {
+    wanted: Notify,
     started: AtomicU64,
     /// The number and the result of the last one that finished.
-    last: Mutex<Option<(u64, Result<(), ServiceError>)>>,
+    last: watch::Sender<Option<(u64, Result<(), ServiceError>)>>,
 }
 
 impl Clusters {
     /// Waits until this node has everything that the home had committed before the call.
     pub(crate) async fn catch_up(&self) -> Result<(), ServiceError> {
         let earlier = self.catch_ups.started.load(SeqCst);
-        let shared = async {
-            let mut last = self.catch_ups.last.lock().await;
-            if let Some((number, result)) = &*last
-                && *number >= earlier
-            {
-                return result.clone();
-            }
-            sleep(CATCH_UP_PAUSE).await;
-            let number = self.catch_ups.started.fetch_add(1, SeqCst);
-            let result = self.sync().await;
-            *last = Some((number, result.clone()));
-            result
-        };
-        let result = Box::pin(timeout(CATCH_UP_TIMEOUT, shared)).await;
-        result.unwrap_or_else(|_| Err(unavailable("timed out waiting for the account's home; retry")))
+        let mut last = self.catch_ups.last.subscribe();
+        self.catch_ups.wanted.notify_one();
+        let finished = last.wait_for(|it| it.as_ref().is_some_and(|(number, _)| *number >= earlier));
+        let finished = Box::pin(timeout(CATCH_UP_TIMEOUT, finished))
+            .await
+            .ok()
+            .and_then(|it| it.ok()?.clone());
+        finished.ok_or_else(home_timeout)?.1
     }
 
-    /// The same for one caller, who must set a timeout.
-    pub(crate) async fn sync(&self) -> Result<(), ServiceError> {
+    /// Runs apart from the requests that wait, so that one which gives up cancels nothing for the others.
+    async fn run_catch_ups(&self) {
+        loop {
+            self.catch_ups.wanted.notified().await;
+            let number = self.catch_ups.started.fetch_add(1, SeqCst);
+            let result = self.sync(CATCH_UP_TIMEOUT).await;
+            self.catch_ups.last.send_replace(Some((number, result)));
+            sleep(CATCH_UP_PAUSE).await;
+        }
+    }
+
+    /// [`Self::catch_up`] for one caller.
+    pub(crate) async fn sync(&self, limit: Duration) -> Result<(), ServiceError> {
+        timeout(limit, self.reach_home_revision())
+            .await
+            .map_err(|_| home_timeout())?
+    }
+
+    async fn reach_home_revision(&self) -> Result<(), ServiceError> {
         let mut changes = self.meta.account_changed();
         self.meta.linearize().await.map_err(meta_error)?;
         let Some(account) = self.account()?.filter(|it| !it.is_home()) else {
             return Ok(());
         };
-        if account.standing != Standing::Joined {
-            return Err(unavailable("this cluster no longer follows the account's home"));
-        }
-        let home: Status = self
-            .call(&Peer::of(&account, &account.roster.home)?, &PeerCall::Status)
-            .await?;
+        let home: Status = self.call(&Peer::home(&account)?, &PeerCall::Status).await?;
         while !self
             .account()?
             .is_some_and(|it| it.cursor.epoch == home.epoch && it.cursor.has_reached(home.revision))
@@ -101,7 +108,11 @@ impl Clusters {
     }
 
     /// Never returns.
-    pub async fn mirror(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.mirror(), self.run_catch_ups(), self.end_guest_sessions());
+    }
+
+    async fn mirror(&self) {
         loop {
             let account = self.when_leading(&[Problem::Mirror], Account::is_member).await;
             let polled = tokio::select! {
@@ -146,9 +157,7 @@ impl Clusters {
             cursor: Encoded(account.cursor.clone()),
             wait_ms,
         };
-        let Encoded::<MirrorAccount>(reply) = self
-            .call(&Peer::of(account, &account.roster.home)?, &call)
-            .await?;
+        let Encoded::<MirrorAccount>(reply) = self.call(&Peer::home(account)?, &call).await?;
         if is_due || reply.cursor != account.cursor {
             self.meta
                 .propose(MirrorAccount { now_ms, ..reply })
@@ -165,6 +174,8 @@ impl Clusters {
             PeerError::Diverged => Standing::Diverged,
             PeerError::Rejected(_) | PeerError::Failed { .. } => return,
         };
+        // A cluster that is joining again hears of its old secret before it has stored the new one.
+        sleep(REJOIN_TIME).await;
         let Some(now) = self
             .account()
             .ok()
@@ -189,6 +200,10 @@ impl Clusters {
             tracing::warn!(%error, ?standing, "failed to record this cluster's state in its account; will retry");
         }
     }
+}
+
+fn home_timeout() -> ServiceError {
+    unavailable("timed out waiting for the account's home; retry")
 }
 
 fn meta_error(error: MetaError) -> ServiceError {

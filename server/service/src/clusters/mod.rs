@@ -29,6 +29,7 @@ pub use self::calls::{
 };
 pub(crate) use self::health::Problem;
 pub use self::pool::{Lane, OpenRequest, Pool, connector};
+use crate::auth::{Ending, Guest, missing};
 
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
@@ -59,6 +60,8 @@ pub struct Clusters {
     /// By URL.
     pools: Mutex<BTreeMap<String, Arc<Pool>>>,
     catch_ups: mirror::CatchUps,
+    /// Shared by the sessions without a token.
+    guests: Mutex<Guest>,
     problems: Mutex<BTreeMap<Problem, String>>,
 }
 
@@ -81,6 +84,7 @@ impl Clusters {
             memory,
             pools: Mutex::default(),
             catch_ups: Default::default(),
+            guests: Mutex::default(),
             problems: Mutex::default(),
         }
     }
@@ -116,6 +120,33 @@ impl Clusters {
             ));
         }
         Ok(())
+    }
+
+    /// Ends a session without a token when this cluster stops serving such requests. `None` outside an account.
+    pub(crate) fn guest_ending(&self) -> Option<Ending> {
+        self.account().ok()?.map(|_| self.guests.lock().ending())
+    }
+
+    async fn end_guest_sessions(&self) {
+        let (mut changes, mut before) = (self.meta.account_changed(), None);
+        loop {
+            let account = self.account().ok().flatten();
+            let refusal = account.as_ref().and_then(|it| {
+                self.may_serve(it)
+                    .err()
+                    .or(it.roster.requires_tokens.then(missing))
+            });
+            // Only at a change, because the owner of the data directory is still served.
+            if let Some(why) = refusal.clone().filter(|_| refusal != before) {
+                std::mem::take(&mut *self.guests.lock()).end(why);
+            }
+            before = refusal;
+            tokio::select! {
+                biased;
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(Duration::from_secs(1)), if account.is_some() => {}
+            }
+        }
     }
 
     fn sync_age(&self, account: &Account) -> Duration {

@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(12);
 const STREAMS_MAX: usize = 100;
-/// Above this count, uploads of different clients share connections.
+/// Above this count, different clients share connections.
 const SEPARATE_CONNECTIONS_MAX: usize = 128;
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
@@ -36,7 +36,8 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 pub enum Lane {
     /// The clusters' own calls.
     Control,
-    Shared,
+    /// Requests without records, by [family](Client::family). Too many cancellations close a connection.
+    Download(Client),
     Upload(Client),
 }
 
@@ -146,7 +147,11 @@ impl Pool {
                 Phase::Connecting if !*is_silent => STREAMS_MAX,
                 _ => 0,
             };
-            let may_mix = is_crowded && matches!((lane, its_lane), (Lane::Upload(_), Lane::Upload(_)));
+            let may_mix = is_crowded
+                && matches!(
+                    (lane, its_lane),
+                    (Lane::Upload(_), Lane::Upload(_)) | (Lane::Download(_), Lane::Download(_))
+                );
             (streams < limit && (*its_lane == lane || streams == 0 || may_mix))
                 .then_some(if *its_lane == lane { 0 } else { 1 + streams })
         };

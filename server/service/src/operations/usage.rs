@@ -36,7 +36,7 @@ pub enum AccountSet {
     EstimatedBillableUsage,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BasinSet {
     Storage,
     AppendOps,
@@ -108,7 +108,7 @@ impl Frontend {
     }
 
     /// Of all basins that had this name in the period.
-    pub async fn basin_usage(
+    pub(super) async fn cluster_basin_usage(
         &self,
         basin: &BasinName,
         set: BasinSet,
@@ -128,7 +128,6 @@ impl Frontend {
                 readings.map(|readings| vec![stored(&readings, period, interval, self.minute())])
             }
         };
-        self.usage.basin_did(basin, Counter::BasinMetrics);
         metrics.map_err(|error| read_error(&error.into()))
     }
 
@@ -141,6 +140,16 @@ impl Frontend {
     ) -> Result<Vec<Metric>, ServiceError> {
         let interval = only(Interval::Minute, asked.interval)?;
         let period = self.period(asked).await?;
+        // Only operators get here, whose requests are not forwarded.
+        if self.clusters.account()?.is_some()
+            && !self.clusters.owns(basin)?
+            && let Some(peer) = self.clusters.locate(basin, false).await?
+        {
+            return Err(ServiceError::invalid(format!(
+                "basin {basin:?} is in location {}; connect to that cluster, or use --url",
+                peer.location
+            )));
+        }
         let readings = self.meta.state().at_once(|view| {
             let found = match view.basin(basin)? {
                 Some(basin) => view.stream(basin.id, stream)?,
@@ -162,7 +171,7 @@ impl Frontend {
     }
 
     /// The period that is asked for, when this node knows what was used in it.
-    async fn period(&self, asked: Asked) -> Result<Period, ServiceError> {
+    pub(super) async fn period(&self, asked: Asked) -> Result<Period, ServiceError> {
         self.admit()?;
         let period = Period::new(asked.start, asked.end, self.clock.records_ms() / 1000);
         let period = period.map_err(ServiceError::invalid)?;

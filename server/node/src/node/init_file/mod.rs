@@ -1,6 +1,7 @@
 //! Basins and streams that a file declares: created where they are missing, converged where they differ. Nothing
 //! that the file does not name is touched.
 
+mod deferred;
 mod spec;
 
 use std::path::{Path, PathBuf};
@@ -89,10 +90,6 @@ impl Declaration {
                 );
                 continue;
             }
-            if let Err(error) = create_in_account(frontend, &basin).await {
-                tracing::warn!(basin = %basin.name, %error, "skipping this basin of the init file: it is in another location, or the account's home is unreachable");
-                continue;
-            }
             let done = match basin.config {
                 Some(config) => {
                     let request = CreateBasin {
@@ -148,20 +145,6 @@ impl Declaration {
         }
         Ok(converged)
     }
-}
-
-/// In an account, makes one attempt to create a missing basin here. A node must start without the other clusters.
-async fn create_in_account(frontend: &Frontend, basin: &Basin) -> Result<(), ServiceError> {
-    if frontend.clusters.account()?.is_some() && !frontend.clusters.owns(&basin.name)? {
-        let request = CreateBasin {
-            config: basin.config.clone().unwrap_or_default(),
-            ..CreateBasin::default()
-        };
-        frontend
-            .create_basin(RequestContext::internal(), basin.name.clone(), request)
-            .await?;
-    }
-    Ok(())
 }
 
 impl Converged {

@@ -22,6 +22,8 @@ use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong, Reason};
 use millrace_relay::rare;
 use millrace_server_base::memory::{Account, extra_head_bytes};
+use millrace_server_service::access::User;
+use millrace_server_service::clusters::PEER_PATH;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, timeout};
 
@@ -111,6 +113,8 @@ where
         .max_frame_size(FRAME_BYTES_MAX.min(window / 4))
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
         .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
+        // A proxy may cancel all its requests while this node is paused.
+        .max_pending_accept_reset_streams(CONCURRENT_STREAMS_MAX as usize)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
         .handshake(meter.wrap(io));
@@ -151,6 +155,9 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                 Poll::Ready(Some((request, mut respond))) => {
                     let weight =
                         || 1 + extra_head_bytes(request.uri(), request.headers()) / HEAD_BYTES_PER_STREAM;
+                    // Another cluster's own calls must not compete with the requests that it forwards.
+                    let streams = streams
+                        .filter(|_| request.uri().path() != PEER_PATH || peer.client.get() != User::Cluster);
                     let Ok(counted) = streams.map(|streams| streams.lease_now(weight())).transpose() else {
                         respond.send_reset(Reason::REFUSED_STREAM);
                         continue;

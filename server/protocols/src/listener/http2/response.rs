@@ -114,7 +114,7 @@ impl Sending {
         if_stalled: Reason,
     ) -> Poll<Result<(), h2::Error>> {
         let peer = busy.peer();
-        if !self.is_handed_over && self.poll(cx, busy.exchange())?.is_ready() {
+        if !self.is_handed_over && self.poll(cx, busy.exchange(), if_stalled)?.is_ready() {
             self.is_handed_over = true;
             self.body = Joined::new(Body::empty());
         }
@@ -128,7 +128,12 @@ impl Sending {
         Poll::Ready(Err(if_stalled.into()))
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, exchange: &Exchange) -> Poll<Result<(), h2::Error>> {
+    fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        exchange: &Exchange,
+        if_stalled: Reason,
+    ) -> Poll<Result<(), h2::Error>> {
         loop {
             if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
                 return Poll::Ready(Err(reason.into()));
@@ -150,7 +155,12 @@ impl Sending {
                 None => return Poll::Ready(self.stream.send_data(Outgoing::default(), true)),
                 Some(Err(error)) => {
                     tracing::debug!(%error, "response body failed");
-                    self.stream.send_reset(Reason::INTERNAL_ERROR);
+                    let can_resume = if_stalled == Reason::REFUSED_STREAM;
+                    self.stream.send_reset(if can_resume {
+                        if_stalled
+                    } else {
+                        Reason::INTERNAL_ERROR
+                    });
                     return Poll::Ready(Ok(()));
                 }
                 Some(Ok(frame)) => match frame.into_data() {

@@ -200,9 +200,7 @@ impl Frontend {
     }
 
     pub(super) async fn wait_for_mirror(&self) -> Result<(), ServiceError> {
-        timeout(FOLLOW_TIMEOUT, self.clusters.sync())
-            .await
-            .map_err(|_| unavailable("timed out waiting for the account's home; retry"))?
+        self.clusters.sync(FOLLOW_TIMEOUT).await
     }
 
     /// Makes lists show a deletion at once if the home is reachable. Otherwise the leader reports it later.

@@ -65,9 +65,21 @@ impl Frontend {
             self.replace_account(|now| now.is_none().then(|| founded.clone()))
                 .await?;
         }
-        self.edit_roster(&[], edit).await?;
         let account = self.latest_home().await?;
-        let home = Peer::of(&account, &account.location)?;
+        let mut home = Peer::home(&account)?;
+        // Members that had mirrored a wrong URL would never hear of its correction.
+        if let Some(url) = home_url.clone().filter(|it| *it != home.url) {
+            home.url = url;
+            if account.roster.clusters.len() > 1
+                && let Err(error) = self.clusters.call::<Status>(&home, &PeerCall::Status).await
+            {
+                return Err(ServiceError::invalid(format!(
+                    "the new home URL {} does not lead to this cluster: {error}",
+                    home.url
+                )));
+            }
+        }
+        self.edit_roster(&[], edit).await?;
         let text = format!(
             "{location} {} {} {}",
             home.location,
@@ -261,9 +273,7 @@ impl Frontend {
         }
 
         let secret = ClusterSecret(self.env.random_u128());
-        enrollment.secret_hash = Some(secret.hash());
-        let (Encoded(roster), Encoded(cursor)): Enrolled =
-            self.clusters.call(&home, &PeerCall::Enroll(enrollment)).await?;
+        let (Encoded(roster), Encoded(cursor)) = self.exchange_code(home, enrollment, secret).await?;
         let account = Account {
             location: location.clone(),
             secret,
@@ -290,6 +300,30 @@ impl Frontend {
             response.warnings.push(format!("the home failed to call this cluster ({error}); if the URL is wrong, add the location and join again"));
         }
         Ok(response)
+    }
+
+    /// If the reply is lost, the code may be used up, and then the home accepts the new secret.
+    async fn exchange_code(
+        &self,
+        mut home: Peer,
+        enrollment: Enrollment,
+        secret: ClusterSecret,
+    ) -> Result<Enrolled, PeerError> {
+        let call = PeerCall::Enroll(Enrollment {
+            secret_hash: Some(secret.hash()),
+            ..enrollment.clone()
+        });
+        let error = match self.clusters.call(&home, &call).await {
+            Ok(enrolled) => return Ok(enrolled),
+            Err(error) => error,
+        };
+        home.credential.secret = secret;
+        let call = PeerCall::Enroll(Enrollment {
+            previous: Some(secret.hash()),
+            basins: Vec::new(),
+            ..enrollment
+        });
+        self.clusters.call(&home, &call).await.map_err(|_| error)
     }
 
     /// Reads all of the home's rows. Returns how this cluster's tokens would change, and the directory.

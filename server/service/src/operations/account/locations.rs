@@ -112,10 +112,15 @@ impl Frontend {
             status.locations.push(LocationStatus {
                 is_default: cluster.location == roster.default_location,
                 revision: answer.as_ref().ok().map(|it| it.revision),
-                problem: answer
-                    .err()
-                    .map(|error| error.to_string())
-                    .or(cluster.must_rejoin.then(|| "it must join again".into())),
+                problem: answer.map_or_else(
+                    |error| Some(error.to_string()),
+                    |it| {
+                        cluster
+                            .must_rejoin
+                            .then(|| "it must join again".into())
+                            .or(it.problem)
+                    },
+                ),
                 basins: basins.remove(&cluster.location).unwrap_or_default(),
                 ..blank(
                     &cluster.location,
@@ -255,6 +260,15 @@ impl Frontend {
             )
             .of(revocations.iter().map(|it| &it.token.id)),
         ];
+        if home == location && !account.is_home() {
+            let description =
+                "access tokens that stay valid here, although the account may have revoked them".into();
+            effects.push(Effect {
+                kind: "tokens_kept".into(),
+                description,
+                ..self.lost_tokens(|_| true).await?
+            });
+        }
         if tells_home {
             effects.push(self.freed_names(location).await?);
         }
@@ -281,6 +295,9 @@ impl Frontend {
             response.warnings.push(format!(
                 "the home still lists this cluster ({error}); run `millrace location remove {location}` there"
             ));
+        }
+        if !account.is_connected() {
+            response.warnings.push(format!("the home was not told; if it lists {location} and no other cluster has that location, remove it there"));
         }
         if home != location && account.roster.requires_tokens {
             response.warnings.push(

@@ -25,7 +25,7 @@ pub use self::types::{
     AccountStatus, Effect, LocationAction, LocationRequest, LocationResponse, LocationStatus,
 };
 use super::{Frontend, change_error};
-use crate::clusters::{Encoded, Peer, PeerCall, PeerError, Sender, Status, storage, unavailable};
+use crate::clusters::{Encoded, Peer, PeerCall, PeerError, Problem, Sender, Status, storage, unavailable};
 use crate::context::RequestContext;
 
 /// Attempts at a change that conflicts with concurrent ones.
@@ -92,6 +92,9 @@ impl Frontend {
                     basins,
                     totals,
                 } => reply(self.cluster_usage(set, asked, &basins, totals).await),
+                PeerCall::BasinUsage { basin, set, asked } => {
+                    reply(self.cluster_basin_usage(&basin, set, asked).await)
+                }
                 PeerCall::Leave => reply(self.release_member(sender).await),
             }
         })
@@ -129,6 +132,11 @@ impl Frontend {
             revision: account.cursor.revision,
             version: self.meta.state().version().map_err(storage)?.0,
             audit: self.audit.basin(),
+            problem: self
+                .clusters
+                .detachment()
+                .map(str::to_owned)
+                .or(self.clusters.problem(Problem::Mirror)),
             has_diverged: account.standing == Standing::Diverged,
         })
     }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use futures::future::try_join_all;
 use millrace_api::access::Names;
 use millrace_api::json::Metric;
+use millrace_api::name::{BasinName, LocationName};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 
-use crate::clusters::PeerCall;
+use crate::clusters::{PeerCall, storage};
 use crate::operations::Frontend;
-use crate::operations::usage::{AccountSet, Asked};
+use crate::operations::usage::{AccountSet, Asked, BasinSet};
 
 impl Frontend {
     /// Fails if a cluster does not answer, since a partial sum would look complete.
@@ -22,26 +23,60 @@ impl Frontend {
         totals: bool,
     ) -> Result<Vec<Metric>, ServiceError> {
         let mut sums = self.cluster_usage(set, asked, basins, totals).await?;
-        if let Some(account) = self.clusters.account()? {
-            let others = account
-                .roster
-                .clusters
-                .iter()
-                .filter(|it| it.location != account.location);
-            let call = || PeerCall::Usage {
-                set,
-                asked,
-                basins: basins.clone(),
-                totals,
-            };
-            let parts: Vec<Vec<Metric>> =
-                try_join_all(others.map(|it| self.ask(&it.location, call()))).await?;
-            for part in parts.iter().flatten() {
-                sums.iter_mut().for_each(|sum| add(sum, part));
-            }
-        }
+        self.add_others(&mut sums, None, || PeerCall::Usage {
+            set,
+            asked,
+            basins: basins.clone(),
+            totals,
+        })
+        .await?;
         self.usage.account_did(Counter::AccountMetrics);
         Ok(sums)
+    }
+
+    /// Covers all basins that had the name in the period, wherever they were.
+    pub async fn basin_usage(
+        &self,
+        basin: &BasinName,
+        set: BasinSet,
+        asked: Asked,
+    ) -> Result<Vec<Metric>, ServiceError> {
+        let mut sums = self.cluster_basin_usage(basin, set, asked).await?;
+        if self.clusters.account()?.is_some() {
+            let start_ms = u64::from(self.period(asked).await?.minutes().start) * 60_000;
+            let entry = self.meta.state().directory_entry(basin).map_err(storage)?;
+            let only = entry
+                .filter(|it| it.created_at_ms.is_some_and(|at| at < start_ms))
+                .map(|it| it.location);
+            self.add_others(&mut sums, only, || PeerCall::BasinUsage {
+                basin: basin.clone(),
+                set,
+                asked,
+            })
+            .await?;
+        }
+        self.usage.basin_did(basin, Counter::BasinMetrics);
+        Ok(sums)
+    }
+
+    async fn add_others(
+        &self,
+        sums: &mut [Metric],
+        only: Option<LocationName>,
+        call: impl Fn() -> PeerCall,
+    ) -> Result<(), ServiceError> {
+        let Some(account) = self.clusters.account()? else {
+            return Ok(());
+        };
+        let locations = account.roster.clusters.iter().map(|it| &it.location);
+        let others = Vec::from_iter(
+            locations.filter(|it| **it != account.location && only.as_ref().is_none_or(|only| only == *it)),
+        );
+        let parts: Vec<Vec<Metric>> = try_join_all(others.into_iter().map(|it| self.ask(it, call()))).await?;
+        for part in parts.iter().flatten() {
+            sums.iter_mut().for_each(|sum| add(sum, part));
+        }
+        Ok(())
     }
 }
 
@@ -53,12 +88,19 @@ fn add(sum: &mut Metric, part: &Metric) {
             sum.values.dedup();
         }
         (Metric::Accumulation(sum), Metric::Accumulation(part)) if sum.name == part.name => {
-            let mut points = BTreeMap::<u32, u64>::new();
-            for (at, value) in sum.values.iter().chain(&part.values) {
-                *points.entry(*at).or_default() += value;
-            }
-            sum.values = points.into_iter().collect();
+            add_points(&mut sum.values, &part.values);
+        }
+        (Metric::Gauge(sum), Metric::Gauge(part)) if sum.name == part.name => {
+            add_points(&mut sum.values, &part.values);
         }
         _ => {}
     }
+}
+
+fn add_points(sum: &mut Vec<(u32, u64)>, part: &[(u32, u64)]) {
+    let mut points = BTreeMap::<u32, u64>::new();
+    for (at, value) in sum.iter().chain(part) {
+        *points.entry(*at).or_default() += value;
+    }
+    *sum = points.into_iter().collect();
 }
