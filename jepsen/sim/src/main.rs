@@ -24,6 +24,7 @@ mod known;
 mod layout;
 mod lifetimes;
 mod limit;
+mod locations;
 mod log;
 mod network;
 mod operator;
@@ -72,6 +73,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Every host's tasks are polled on one stack.
 const STACK_BYTES: usize = 64 << 20;
+/// One in so many seeds of a range runs with `--locations`.
+const LOCATIONS_EVERY: u64 = 11;
 
 /// Runs the whole cluster in one thread: a seed decides its time, its network, its store, its faults and its clients.
 #[derive(Parser)]
@@ -194,6 +197,10 @@ struct RunArgs {
     /// Simulated seconds in which things go wrong
     #[arg(long, default_value_t = 15)]
     seconds: u64,
+
+    /// Run two clusters that form one account, with their own workload, faults and settings
+    #[arg(long, conflicts_with_all = ["workload", "class", "metadata", "faults", "series", "schedule", "keep"])]
+    locations: bool,
 
     /// What clients do [default: drawn from the seed]
     #[arg(long)]
@@ -387,7 +394,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
     };
     // Names of files are relative: nothing in the run knows where it is.
     std::env::set_current_dir(disks.path())?;
-    let outcome = on_seeded_thread(seed, move || simulate(&run, args.quiet, &args.log))?;
+    let outcome = on_seeded_thread(seed, move || simulate(&run, &args))?;
     show(seed, &outcome);
     Ok(outcome.findings.is_empty())
 }
@@ -397,7 +404,11 @@ fn run_bank(bank: &ManySeeds) -> anyhow::Result<bool> {
         Some(dir) => bank::kept(dir)?,
         None => {
             let seeds = bank.seeds.clone().unwrap_or_default();
-            let run = |seed| [vec!["run".to_owned()], bank.run.of(seed)].concat();
+            let run = |seed: u64| {
+                let mut args = bank.run.clone();
+                args.locations |= seed.is_multiple_of(LOCATIONS_EVERY) && args.draws_everything();
+                [vec!["run".to_owned()], args.of(seed)].concat()
+            };
             seeds.map(run).collect()
         }
     };
@@ -458,6 +469,14 @@ impl RunArgs {
     fn out(&self) -> PathBuf {
         let usual = || std::env::temp_dir().join("millrace-sim");
         self.out.clone().unwrap_or_else(usual)
+    }
+
+    /// Whether no option fixes something that the seed would draw.
+    fn draws_everything(&self) -> bool {
+        let general = "seed seconds nodes pause-ms patience-ms step-ms log limit out bug";
+        let args = self.of(0);
+        let mut names = args.iter().filter_map(|arg| arg.strip_prefix("--"));
+        names.all(|name| general.split(' ').any(|it| it == name))
     }
 
     /// As a command line, for one seed.
@@ -528,6 +547,9 @@ impl RunArgs {
         if let Some(name) = self.series.and_then(|series| series.to_possible_value()) {
             add("--series", name.get_name().to_owned());
         }
+        if self.locations {
+            args.push("--locations".into());
+        }
         if let Some(keep) = &self.keep {
             // In one word, for it may be empty.
             args.push(format!("--keep={}", keep.join(",")));
@@ -540,9 +562,12 @@ fn limit(seconds: Option<u64>, simulated_seconds: u64) -> Duration {
     seconds.map_or(limit::of(simulated_seconds), Duration::from_secs)
 }
 
-fn simulate(run: &Run, quiet: bool, log: &str) -> anyhow::Result<Outcome> {
+fn simulate(run: &Run, args: &RunArgs) -> anyhow::Result<Outcome> {
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
-    let (trace, findings) = watched(quiet, log)?;
+    let (trace, findings) = watched(args.quiet, &args.log)?;
+    if args.locations {
+        return locations::run(run, &trace, &findings);
+    }
     run.run(&trace, &findings)
 }
 
@@ -650,7 +675,7 @@ fn show(seed: u64, outcome: &Outcome) {
     }
     let _ = writeln!(
         to,
-        "seed {seed}: {}, {:?}, {} operations, {} backups, {}{:.1} s simulated, healed after {:.1} s, {} events, hash {:016x}",
+        "seed {seed}: {}, {}, {} operations, {} backups, {}{:.1} s simulated, healed after {:.1} s, {} events, hash {:016x}",
         if outcome.findings.is_empty() {
             "ok"
         } else {

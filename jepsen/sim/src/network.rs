@@ -32,6 +32,7 @@ pub struct Wires {
     lines: Arc<Mutex<Vec<Weak<Line>>>>,
     lags: Arc<Mutex<BTreeMap<(IpAddr, IpAddr), Lag>>>,
     barred: Arc<Mutex<BTreeMap<SocketAddr, Barrier>>>,
+    aliases: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
 
 /// What a firewall does with new connections.
@@ -87,12 +88,22 @@ impl Wires {
             lines: Arc::default(),
             lags: Arc::default(),
             barred: Arc::default(),
+            aliases: Arc::default(),
         }
+    }
+
+    /// Connections to `alias` go to each of these addresses in turn, as with round-robin DNS.
+    pub fn alias(&self, alias: String, addresses: Vec<String>) {
+        self.aliases.lock().insert(alias, addresses);
     }
 
     /// Connects to `host:port`, from the host that runs.
     pub async fn connect(&self, address: &str) -> io::Result<Wire> {
-        let stream = TcpStream::connect(address).await?;
+        let resolved = self.aliases.lock().get_mut(address).map(|addresses| {
+            addresses.rotate_left(1);
+            addresses[0].clone()
+        });
+        let stream = TcpStream::connect(resolved.as_deref().unwrap_or(address)).await?;
         let barrier = self.barred.lock().get(&stream.peer_addr()?).copied();
         match barrier {
             None => self.wire(stream),

@@ -83,7 +83,7 @@ impl Whom {
                 numbers.find(|number| !busy.contains(&Some(*number)))
             }
         };
-        number.unwrap_or(1)
+        number.or(nodes.first().map(|node| node.number)).unwrap_or(1)
     }
 }
 

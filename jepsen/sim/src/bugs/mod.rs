@@ -67,6 +67,8 @@ enum GoesWrong {
     Planned(&'static str),
     /// The same, [`ROUNDS`] times, so many seconds apart.
     Rounds(&'static str, f64),
+    /// Whatever a run with `--locations` draws.
+    Locations,
 }
 
 /// How bugs are looked for.
@@ -169,6 +171,7 @@ impl Setup {
                 repeated = rounds(round, every);
                 ("--schedule", repeated.as_str())
             }
+            GoesWrong::Locations => return "--locations".into(),
             GoesWrong::Drawn(kinds) => ("--faults", kinds),
             GoesWrong::Series(name) => ("--faults none --series", name),
             GoesWrong::Planned(schedule) => ("--schedule", schedule),
@@ -243,7 +246,7 @@ fn try_seed(
 ) -> anyhow::Result<(Option<String>, Duration)> {
     let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
     match place.workload {
-        Some(_) if drawn => {
+        Some(_) if drawn && !matches!(place.goes_wrong, GoesWrong::Locations) => {
             let metadata = Some(if place.standalone {
                 MetadataMode::Store
             } else {
@@ -316,6 +319,7 @@ fn judge(finding: &str) -> &'static str {
         () if finding.starts_with("backup:") => "backups",
         () if finding.starts_with("expiry:") => "expiry",
         () if finding.starts_with("watches:") => "watches",
+        () if finding.starts_with("locations:") => "locations",
         () if finding.starts_with("recover:") => "recovery",
         () if has("not linearizable") => "history",
         () if has("lost:") || has("duplicate:") || has("torn:") || has("should not be there") => "records",
@@ -337,6 +341,7 @@ impl fmt::Display for Row {
         let place = place(self.bug);
         let place = match place.workload {
             Some(workload) => match place.goes_wrong {
+                GoesWrong::Locations => workload.to_owned(),
                 GoesWrong::Drawn(what)
                 | GoesWrong::Series(what)
                 | GoesWrong::Planned(what)
@@ -389,7 +394,7 @@ mod tests {
                     let names: Vec<_> = names.split(',').map(str::to_owned).collect();
                     kinds(&names).map(drop)
                 }
-                GoesWrong::Series(_) => Ok(()),
+                GoesWrong::Series(_) | GoesWrong::Locations => Ok(()),
                 GoesWrong::Rounds(round, every) => rounds(round, every).parse::<Schedule>().map(drop),
                 GoesWrong::Planned(schedule) => schedule.parse::<Schedule>().map(drop),
             };

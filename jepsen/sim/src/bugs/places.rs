@@ -206,7 +206,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::CopyKeepsTokens
         | Bug::HomeUnasked
         | Bug::OlderMemberJoins
-        | Bug::RestoreStaysJoined => ("plain", Drawn("crash")),
+        | Bug::RestoreStaysJoined => ("locations", GoesWrong::Locations),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

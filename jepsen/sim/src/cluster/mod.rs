@@ -31,6 +31,7 @@ use crate::findings::Findings;
 use crate::haste::Haste;
 use crate::layout::Layout;
 use crate::lifetimes::Lifetimes;
+use crate::locations::Site;
 use crate::network::Wires;
 use crate::operator::Orders;
 use crate::recovery::Recovery;
@@ -131,6 +132,8 @@ pub struct Shape {
     pub backups: Option<Plan>,
     /// `None`: there are members only, with the usual settings for scaling.
     pub elastic: Option<Elastic>,
+    /// `None`: the run has only this cluster.
+    pub site: Option<Site>,
 }
 
 impl Shape {

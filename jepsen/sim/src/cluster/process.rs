@@ -19,6 +19,7 @@ use crate::backups::Requests;
 use crate::elastic::Hiring;
 use crate::haste::Haste;
 use crate::lifetimes::Lifetimes;
+use crate::locations::Site;
 use crate::operator::Orders;
 use crate::standalone::{self, Standalone};
 use crate::tenants;
@@ -49,12 +50,17 @@ pub struct Process {
 
 impl Process {
     pub async fn run(self) {
-        let config = match self.config() {
+        let mut config = match self.config() {
             Ok(config) => config,
             Err(error) => return self.wrong(&format!("is not configured: {error}")),
         };
         if self.role == Role::Cache {
             return self.run_cache(config).await;
+        }
+        if let Some(site) = self.shape.site
+            && let Err(error) = site.prepare(&mut config, &self.env, &self.world).await
+        {
+            return self.wrong(&format!("was not prepared: {error:#}"));
         }
         let recovered = self
             .world
@@ -176,7 +182,11 @@ impl Process {
     }
 
     fn config(&self) -> Result<NodeConfig, ConfigError> {
-        let members: Vec<_> = (1..=self.shape.nodes).map(|node| (node, host(node))).collect();
+        let numbers = self
+            .shape
+            .site
+            .map_or_else(|| (1..=self.shape.nodes).collect(), Site::nodes);
+        let members: Vec<_> = numbers.into_iter().map(|node| (node, host(node))).collect();
         let in_haste = Haste::settings(self.shape.haste, member_settings(self.number, &members));
         let settings = Settings {
             cluster: Some("sim".into()),

@@ -5,6 +5,7 @@ mod effects;
 mod elastic;
 mod expiry;
 mod kind;
+mod locations;
 mod series;
 
 use std::collections::BTreeMap;

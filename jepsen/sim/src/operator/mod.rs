@@ -33,6 +33,7 @@ pub use self::errands::Errand;
 use self::errands::Errands;
 use crate::cluster::{SimNode, World, members};
 use crate::lifetimes;
+use crate::locations::claim_older_version;
 use crate::releases::Releases;
 use crate::schedule::{Whom, open_streams};
 use crate::trace::Trace;
@@ -56,6 +57,8 @@ enum Change {
     Finalize,
     /// A command that the earlier release does not know.
     Probe,
+    /// A member of the account is recorded with an older version, which has to be refused.
+    OlderMember,
     /// The stream index is built again.
     DiscardIndex,
     /// A stream is created and activated for an append that never arrives.
@@ -90,6 +93,10 @@ impl Orders {
         tokio::join!(self.change(&meta, &channels, express, world), errands);
     }
 
+    pub fn claim_older_version(&self) {
+        self.add(Change::OlderMember);
+    }
+
     /// Makes one change after the other.
     async fn change(&self, meta: &Meta, channels: &Channels, express: Option<ExpressZones>, world: &World) {
         let trace = &world.trace;
@@ -106,6 +113,7 @@ impl Orders {
                     Change::Promote(node) => meta.promote(*node).await.is_ok(),
                     Change::Finalize => finalize(meta, trace).await,
                     Change::Probe => probe(meta, world).await,
+                    Change::OlderMember => claim_older_version(meta).await.is_ok(),
                     Change::DiscardIndex => discard_index(meta).await,
                     Change::CreateUnused(id) => create_unused(meta, channels, *id).await.is_ok(),
                     Change::Move(draw) | Change::MoveHere(draw) => {
@@ -361,7 +369,7 @@ pub fn promote(node: u64, nodes: &[SimNode]) {
 /// Takes the vote of a node away, or has it lead.
 pub fn change_membership(node: u64, draw: u64, nodes: &[SimNode]) {
     let change = match draw % 2 {
-        _ if node > members(nodes).len() as u64 => return promote(node, nodes),
+        _ if numbers(nodes).all(|member| member != NodeId(node)) => return promote(node, nodes),
         0 => Change::Leader(NodeId(node)),
         _ => Change::Voters(numbers(nodes).filter(|other| *other != NodeId(node)).collect()),
     };

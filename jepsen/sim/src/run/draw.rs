@@ -239,6 +239,7 @@ impl Run {
             tenants::prepare()?;
         }
         let shape = Shape {
+            site: None,
             nodes: self.nodes,
             // A stream needs another channel to move to.
             channels: rng

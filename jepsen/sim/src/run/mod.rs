@@ -48,7 +48,7 @@ use crate::zones::Zones;
 /// Messages that one connection may have on their way.
 const TCP_CAPACITY: usize = 10_000;
 /// Between two looks at the invariants.
-const LOOKS_EVERY: Duration = Duration::from_millis(100);
+pub const LOOKS_EVERY: Duration = Duration::from_millis(100);
 /// Between two comparisons of metadata and stores, in runs in which objects come and go.
 const COMPARES_EVERY: Duration = Duration::from_secs(1);
 /// Between two marks in the trace: where two runs part is found with them.
@@ -59,7 +59,7 @@ const CALM: Duration = Duration::from_millis(500);
 /// that last 1 % longer: 1 / (1 - 0.0099) = 1.01.
 const DRIFT_PPM: i64 = 9_900;
 /// Beyond the time for faults: no run takes longer than this.
-const ENDS_WITHIN: Duration = Duration::from_secs(600);
+pub const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
 /// What to run.
 #[derive(Debug, Clone)]
@@ -116,7 +116,7 @@ pub struct Run {
 
 /// What came of it.
 pub struct Outcome {
-    pub workload: Workload,
+    pub workload: String,
     pub operations: u64,
     /// That were finished, and so verified and restored.
     pub backups: usize,
@@ -481,7 +481,7 @@ impl Run {
             invariants.comparisons()
         ));
         Ok(Outcome {
-            workload,
+            workload: format!("{workload:?}"),
             operations,
             backups,
             tally: world.events.tally(),
@@ -515,7 +515,7 @@ impl Run {
     }
 }
 
-fn network(rng: &mut StdRng, step: Duration, at_most: Duration) -> Sim<'static> {
+pub fn network(rng: &mut StdRng, step: Duration, at_most: Duration) -> Sim<'static> {
     let most = Duration::from_millis(rng.random_range(2..30));
     Builder::new()
         .rng_seed(rng.random())
@@ -529,7 +529,7 @@ fn network(rng: &mut StdRng, step: Duration, at_most: Duration) -> Sim<'static> 
         .build()
 }
 
-fn serving(nodes: &[SimNode]) -> Vec<(u64, Meta)> {
+pub fn serving(nodes: &[SimNode]) -> Vec<(u64, Meta)> {
     let serving = nodes.iter().filter_map(|node| Some((node.number, node.meta()?)));
     serving.collect()
 }

@@ -17,6 +17,7 @@ pub struct Door {
     patience: Duration,
 }
 
+#[derive(Default)]
 pub struct Answer {
     pub status: u16,
     pub body: String,

@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::door::{Answer, Door};
+pub use self::tokens::{REFUSED, WORTHLESS_AFTER};
 use self::usage::Appends;
 use crate::findings::Findings;
 

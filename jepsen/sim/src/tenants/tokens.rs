@@ -13,9 +13,9 @@ use super::{Door, GRACE, ROOT};
 use crate::findings::Findings;
 
 /// A node's clock may lose a hundredth of it.
-const WORTHLESS_AFTER: Duration = Duration::from_millis(GRACE.as_millis() as u64 * 102 / 100);
+pub const WORTHLESS_AFTER: Duration = Duration::from_millis(GRACE.as_millis() as u64 * 102 / 100);
 /// Nobody needs to be asked to refuse this: whoever knows the token answers 403.
-const REFUSED: &str = "DELETE /v1/basins/sim-nowhere";
+pub const REFUSED: &str = "DELETE /v1/basins/sim-nowhere";
 
 /// Tokens that are left valid for a while.
 const VALID: usize = 3;

@@ -47,6 +47,13 @@ fn one_seed_is_one_run() {
 
 #[test]
 #[ignore = "slow"]
+fn one_seed_is_one_run_of_two_locations() {
+    let twice = simulator(&["meta", "--seed", "7", "--seconds", "6", "--locations"]);
+    assert!(twice.status.success(), "{}", printed(&twice));
+}
+
+#[test]
+#[ignore = "slow"]
 fn two_seeds_are_two_runs() {
     let run = |seed: &str| hash(&simulator(&["run", "--seed", seed, "--seconds", "1", "--quiet"]));
     assert_ne!(run("1"), run("2"));
