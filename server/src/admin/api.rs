@@ -41,7 +41,7 @@ enum Transport {
 
 /// The node answered, but could not reach what the request needs.
 #[derive(Debug, thiserror::Error)]
-#[error("unavailable: {0}")]
+#[error("{0}")]
 pub struct Unavailable(String);
 
 /// Which server certificates are accepted.
@@ -155,8 +155,8 @@ impl Api {
                 error.code,
                 printable::line(&error.message)
             ),
-            (false, Ok(error)) if error.code == "unavailable" => {
-                Err(Unavailable(printable::line(&error.message)).into())
+            (false, Ok(error)) if matches!(&*error.code, "unavailable" | "hot_server") => {
+                Err(Unavailable(format!("{}: {}", error.code, printable::line(&error.message))).into())
             }
             (false, Ok(error)) => bail!("{}: {}", error.code, printable::line(&error.message)),
             (false, Err(_)) if status.is_server_error() => {

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use axum::Router;
 use millrace_api::access::Scope;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::Settings;
+use millrace_server_protocols::listener::Server;
 use millrace_testkit::wait::eventually;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::http::access_tokens::{ROOT, node, require_tokens};
@@ -355,6 +357,38 @@ async fn a_member_starts_without_its_home_and_creates_its_new_basins_later() {
         let api = root(&member).in_basin(basin).on(stream);
         eventually(basin, async || api.call(Call::GetStream).await.is_ok()).await;
     }
+}
+
+#[tokio::test]
+async fn the_errors_of_a_proxy_in_front_of_a_dead_cluster_are_translated() {
+    let (home, member) = (located("us"), located("eu"));
+    join(&home, "eu", &member).await;
+    let (api, addr) = (
+        root(&member)
+            .new_basin(json!({}))
+            .await
+            .new_stream(json!({}))
+            .await,
+        home.addr,
+    );
+    drop(home);
+    let proxy = Router::new().fallback(async || (StatusCode::BAD_GATEWAY, "Bad Gateway"));
+    let _proxy = Server::start(
+        Env::system().network.listen(addr).await.unwrap(),
+        None,
+        proxy,
+        Default::default(),
+    )
+    .unwrap();
+    api.refuses(Call::ListLocations, "unavailable").await;
+    eventually("appends are refused without being sent", async || {
+        let Err(Refusal::Code(code, _)) = api.over(Transport::Grpc).append(input(&["x"])).await else {
+            panic!("no error code")
+        };
+        assert!(code == "other" || code == "hot_server", "{code}");
+        code == "hot_server"
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -48,11 +48,11 @@ pub async fn begin(
     tasks: &mut JoinSet<()>,
 ) -> Result<(Auth, Option<Follower>), AccessError> {
     let (config, env, meta) = (&context.config, &context.env, &context.meta);
-    let is_member = meta
-        .state()
-        .account()
-        .map_err(MetaError::from)?
-        .is_some_and(|it| it.is_member());
+    let account = meta.state().account().map_err(MetaError::from)?;
+    if let Some(account) = account.as_ref().filter(|it| it.location != config.location) {
+        tracing::warn!(configured = %config.location, joined_as = %account.location, "ignoring location, which cannot change within an account");
+    }
+    let is_member = account.is_some_and(|it| it.is_member());
     match &config.auth {
         AuthConfig::Tokens { .. } if is_member => {
             tracing::info!("using the access tokens of the account's home, and not this node's root token");

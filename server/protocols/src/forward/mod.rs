@@ -27,6 +27,7 @@ use self::relay::Relay;
 use crate::intake::{BodyBudget, Intake};
 
 const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
+const UNRESPONSIVE: &str = "it does not respond";
 /// The state of one forwarded request.
 const REQUEST_BYTES: usize = 16 << 10;
 /// These concern only the client's connection, or the CORS policy of the node that it reached.
@@ -168,9 +169,9 @@ pub(crate) async fn send(
     request: Request<Body>,
 ) -> Result<Response, ServiceError> {
     let (mut parts, body) = request.into_parts();
-    let (basin, unsent) = match target {
-        Target::Basin(basin) => (Some(basin), ErrorCode::HotServer),
-        Target::Home | Target::Anywhere => (None, ErrorCode::Unavailable),
+    let (basin, unsent, in_doubt) = match target {
+        Target::Basin(basin) => (Some(basin), ErrorCode::HotServer, ErrorCode::Other),
+        Target::Home | Target::Anywhere => (None, ErrorCode::Unavailable, ErrorCode::Unavailable),
     };
     let (access, pool) = (
         access.forwarded(basin.as_ref())?,
@@ -213,7 +214,11 @@ pub(crate) async fn send(
         } else {
             Lane::Upload(payer)
         };
-        let opened = pool.open(lane, Request::from_parts(parts, ()), is_complete).await;
+        let opened = if pool.is_unresponsive() {
+            Err(UNRESPONSIVE.into())
+        } else {
+            pool.open(lane, Request::from_parts(parts, ()), is_complete).await
+        };
         let failed = |why| {
             ServiceError::new(
                 unsent,
@@ -233,6 +238,7 @@ pub(crate) async fn send(
         pool,
         location: peer.location,
         shape,
+        in_doubt,
         _lease: lease,
     }
     .start(request, (!is_complete).then_some(intake))

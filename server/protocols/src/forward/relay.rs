@@ -32,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::boundary::Boundary;
-use super::{Framing, Kind, Shape, not_applied};
+use super::{Framing, Kind, Shape, UNRESPONSIVE, not_applied};
 use crate::http::frames;
 use crate::intake::{Intake, Unreceived};
 
@@ -50,6 +50,8 @@ pub(super) struct Relay {
     pub pool: Arc<Pool>,
     pub location: LocationName,
     pub shape: Shape,
+    /// The code for an unknown outcome.
+    pub in_doubt: ErrorCode,
     pub _lease: Lease,
 }
 
@@ -105,6 +107,7 @@ impl Relay {
             Err(error) = self.upload(intake, &mut request.body, &mut cut) => Err(error),
             ended = self.download(&mut request.response, &mut head, &mut unsent, &output) => ended,
             error = self.revoked() => Err(error),
+            () = self.pool.unresponsive() => Err(self.lost(UNRESPONSIVE)),
         };
         drop(request);
         if let Some(head) = head {
@@ -232,13 +235,16 @@ impl Relay {
             () = self.access.drained(), if self.shape.kind == Kind::Read => return Err(ServiceError::draining()),
         };
         let (parts, body) = match response {
-            Err(error) if error.is_reset() && error.reason() == Some(Reason::REFUSED_STREAM) => {
+            Err(error) if was_not_processed(&error) => {
                 return Err(not_applied(format!(
-                    "location {} has too many open requests",
+                    "location {} is busy, or closing the connection",
                     self.location
                 )));
             }
-            response => response.map_err(|error| self.lost(&error))?.into_parts(),
+            Ok(response) if !self.pool.note_response(&response) => {
+                return Err(self.lost(format!("its proxy returned HTTP {}", response.status())));
+            }
+            response => response.map_err(|error| self.lost(error))?.into_parts(),
         };
         unsent.boundary = self
             .shape
@@ -269,8 +275,8 @@ impl Relay {
                 biased;
                 () = &mut drained, if is_endless => stops = true,
                 data = body.data() => {
-                    let Some(data) = data.transpose().map_err(|error| self.lost(&error))? else {
-                        return body.trailers().await.map_err(|error| self.lost(&error));
+                    let Some(data) = data.transpose().map_err(|error| self.lost(error))? else {
+                        return body.trailers().await.map_err(|error| self.lost(error));
                     };
                     if !unsent.lease.try_grow(unsent.bytes.len() + data.len()) {
                         return Err(self.failed("this client's share of the memory for responses is full".into()));
@@ -304,7 +310,7 @@ impl Relay {
         }
     }
 
-    fn lost(&self, error: &h2::Error) -> ServiceError {
+    fn lost(&self, error: impl std::fmt::Display) -> ServiceError {
         self.pool.failures.inc();
         self.failed(format!(
             "lost the connection to location {}: {error}",
@@ -315,12 +321,20 @@ impl Relay {
     fn failed(&self, why: String) -> ServiceError {
         match self.shape.kind {
             Kind::Read => ServiceError::new(ErrorCode::Unavailable, why),
-            _ => ServiceError::new(
-                ErrorCode::Other,
-                format!("{why}; the request may have been applied"),
-            ),
+            _ => ServiceError::new(self.in_doubt, format!("{why}; the request may have been applied")),
         }
     }
+}
+
+/// A graceful GOAWAY fails only the streams after the last one that the server took.
+fn was_not_processed(error: &h2::Error) -> bool {
+    error.is_remote()
+        && error.reason()
+            == Some(if error.is_go_away() {
+                Reason::NO_ERROR
+            } else {
+                Reason::REFUSED_STREAM
+            })
 }
 
 fn error_frame(error: ServiceError, framing: Option<Framing>) -> Result<Frame<Bytes>, ServiceError> {

@@ -93,7 +93,7 @@ impl Gateway {
         if let Some(domains) = &self.local_domains {
             request = hosts::refuse_foreign(State((domains.clone(), entrance.auth.clone())), request).await?;
         }
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         if forward::is_local(entrance, || self.target(&parts))? {
             return Ok(Either::Left(Request::from_parts(parts, body)));
         }
@@ -107,6 +107,20 @@ impl Gateway {
         };
         if parts.method == Method::POST && durable::is_route(parts.uri.path()) {
             durable::refuse_foreign_page(&access, &self.app, &parts)?;
+        }
+        // A cache in front of the other cluster does not see the client's host name.
+        if let Target::Basin(basin) = &target
+            && parts.method.is_safe()
+            && matches!(durable::split_path(parts.uri.path()), Some((None, _)))
+        {
+            let mut uri = parts.uri.into_parts();
+            let path = uri
+                .path_and_query
+                .map(|rest| ["/b/", basin, rest.as_str()].concat().parse());
+            uri.path_and_query = path
+                .transpose()
+                .map_err(|_| Failure::bad_path("the path is too long"))?;
+            parts.uri = uri.try_into().expect("only its path has changed");
         }
         let (shape, version, origin) = (
             shape(&parts),

@@ -6,6 +6,7 @@ mod calls;
 mod health;
 mod mirror;
 mod pool;
+mod probe;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

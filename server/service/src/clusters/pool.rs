@@ -20,6 +20,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+use super::probe::Probe;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection whose ping takes longer than this gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
@@ -48,6 +50,7 @@ pub struct Pool {
     /// Bytes of a response that can arrive before they are passed on.
     window: u32,
     state: Mutex<State>,
+    pub(super) probe: Probe,
     /// Memory for the requests that are forwarded to this cluster.
     pub budget: Budget,
     pub forwarded: Counter,
@@ -88,6 +91,7 @@ impl Pool {
             window,
             budget,
             state: Mutex::default(),
+            probe: Probe::new(),
             forwarded: Counter::default(),
             failures: Counter::default(),
         }

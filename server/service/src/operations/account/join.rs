@@ -414,7 +414,7 @@ impl Frontend {
         }
         if !clashes.is_empty() {
             return Err(ServiceError::invalid(format!(
-                "other locations have {} of this cluster's basin names; delete one basin of each pair first: {}",
+                "other locations have {} of this cluster's basin names; delete one basin of each pair, and wait until it is no longer listed: {}",
                 clashes.len(),
                 clashes[..clashes.len().min(10)].join(", ")
             )));
@@ -522,7 +522,7 @@ fn checked_url(given: &str, plain: bool) -> Result<String, ServiceError> {
         .filter(|url| text.len() <= URL_LEN_MAX && is_bare(url))
     else {
         return Err(ServiceError::invalid(format!(
-            "a cluster's URL must be https://HOST[:PORT], without a path (got {:?})",
+            "a cluster's URL must be https://HOST[:PORT], without a user or path (got {:?})",
             printable::without_userinfo(given)
         )));
     };

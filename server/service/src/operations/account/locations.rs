@@ -115,10 +115,11 @@ impl Frontend {
                 problem: answer.map_or_else(
                     |error| Some(error.to_string()),
                     |it| {
-                        cluster
-                            .must_rejoin
-                            .then(|| "it must join again".into())
-                            .or(it.problem)
+                        if cluster.must_rejoin && !it.has_diverged {
+                            Some("it must join again".into())
+                        } else {
+                            it.problem
+                        }
                     },
                 ),
                 basins: basins.remove(&cluster.location).unwrap_or_default(),
@@ -301,7 +302,7 @@ impl Frontend {
         }
         if home != location && account.roster.requires_tokens {
             response.warnings.push(
-                "this cluster has no access tokens now; run `millrace token issue admin` on one of its nodes"
+                "this cluster has no access tokens now; run `millrace token issue admin` on one of its nodes, or restart it with a new root token"
                     .into(),
             );
         }
@@ -348,7 +349,7 @@ impl Frontend {
         let since = if account.is_connected() {
             Rfc3339(account.synced_at_ms).to_string()
         } else {
-            "the restored state".into()
+            "the restored state; prefer a member that still runs".into()
         };
         let lost = Effect::new("changes_lost", format!("homes whose new tokens, revocations and basin names may be lost if they are later than {since}")).of([home]);
         let mut ahead = Effect::new(
