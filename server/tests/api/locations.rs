@@ -397,7 +397,7 @@ async fn a_client_cannot_pose_as_a_cluster() {
     root(&member)
         .through(&[Transport::Json, Transport::Grpc], async |api| {
             let headers = vec![
-                ("millrace-cluster", "A".repeat(43)),
+                ("millrace-account-key", "A".repeat(43)),
                 ("millrace-forwarded", r#"{"is_http_10":false}"#.into()),
             ];
             api.with(|it| it.options.headers = headers)

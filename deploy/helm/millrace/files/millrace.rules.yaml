@@ -431,7 +431,7 @@ groups:
           runbook: docs/operate/locations.md#failures
 
       - alert: MillraceAccountDetached
-        expr: max by (namespace, job) (millrace_condition{job=~".*millrace.*",name=~"account_detached|account_lost"}) > 0
+        expr: max by (namespace, job) (millrace_condition{job=~".*millrace.*",name="account_detached"} or millrace_condition{job=~".*millrace.*",name="account_lost"}) > 0
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.job }} no longer follows its account'

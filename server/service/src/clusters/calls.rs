@@ -28,7 +28,7 @@ use super::{Clusters, Lane, unavailable};
 use crate::operations::usage::{AccountSet, Asked, BasinSet};
 
 pub const PEER_PATH: &str = "/v1/account/peer";
-pub const CREDENTIAL: HeaderName = HeaderName::from_static("millrace-cluster");
+pub const CREDENTIAL: HeaderName = HeaderName::from_static("millrace-account-key");
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// Each comment names the reply.

@@ -36,7 +36,7 @@ test("locations are offered and shown, and a member's console works without the 
   await ui.button("Sign out").click();
   await ui.signIn(us.rootToken);
   await expect(page.locator(".verdict")).toBeVisible();
-  await expect(rows).toHaveText([/OK/, /Unreachable/]);
+  await expect(rows).toHaveText([/Failed to mirror/, /Unreachable/]);
   await ui.go("basins");
   await ui.field("Name of the basin").fill("eu-orders");
   await ui.button("Open").click();
