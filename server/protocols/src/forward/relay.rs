@@ -33,6 +33,7 @@ use tonic::Status;
 
 use super::boundary::Boundary;
 use super::{Framing, Kind, Shape, UNRESPONSIVE, not_applied};
+use crate::grpc::trailers;
 use crate::http::frames;
 use crate::intake::{Intake, Unreceived};
 
@@ -343,12 +344,4 @@ fn error_frame(error: ServiceError, framing: Option<Framing>) -> Result<Frame<By
         Some(Framing::S2s) => Ok(Frame::data(frames::terminal(&error))),
         Some(Framing::Grpc) => Ok(Frame::trailers(trailers(&status(&error)))),
     }
-}
-
-fn trailers(status: &Status) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
-    status
-        .add_header(&mut trailers)
-        .expect("a status is escaped where a header cannot hold it");
-    trailers
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use axum::BoxError;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Extensions, HeaderMap};
+use axum::http::Extensions;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -126,10 +126,7 @@ impl http_body::Body for Counted {
         };
         if let Some(Err(error)) = frame.data_mut().map(|data| Held::now(&self.account, data)) {
             self.body = Body::empty();
-            let mut trailers = HeaderMap::new();
-            let added = status(&error).add_header(&mut trailers);
-            added.expect("a status is escaped where a header cannot hold it");
-            frame = Frame::trailers(trailers);
+            frame = Frame::trailers(super::trailers(&status(&error)));
         }
         Poll::Ready(Some(Ok(frame)))
     }

@@ -139,3 +139,11 @@ async fn over_http_2(request: axum::extract::Request, next: Next) -> Response {
         _ => (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2").into_response(),
     }
 }
+
+pub(crate) fn trailers(status: &tonic::Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    status
+        .add_header(&mut trailers)
+        .expect("a status is escaped where a header cannot hold it");
+    trailers
+}

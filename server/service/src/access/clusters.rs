@@ -71,9 +71,14 @@ impl Access {
         self.may_change_locations()?;
         self.ctx.revocation.submitting();
         self.ctx.revocation.must_finish();
-        let Self { frontend, ctx, .. } = self.clone();
-        let change =
-            tokio::spawn(async move { frontend.change_locations(&ctx, request, requires_tokens).await });
+        let access = self.clone();
+        let change = tokio::spawn(async move {
+            // The change counts as an open request until it ends.
+            let Self {
+                frontend, ctx, _open, ..
+            } = access;
+            frontend.change_locations(&ctx, request, requires_tokens).await
+        });
         change.await.map_err(|_| unavailable("this node is stopping"))?
     }
 

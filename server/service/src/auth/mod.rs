@@ -27,9 +27,9 @@ use millrace_server_base::error::ServiceError;
 pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
 pub use self::revocation::Revocation;
 pub use self::secret::Secret;
-pub(crate) use self::tokens::Guest;
 pub use self::tokens::missing;
 pub use self::tokens::{Ending, Tokens, now_ms};
+pub(crate) use self::tokens::{Guest, turned_on};
 
 /// Whether callers have to show a token.
 #[derive(Clone)]

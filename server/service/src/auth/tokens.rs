@@ -454,7 +454,7 @@ fn unknown() -> ServiceError {
 }
 
 /// Retryable: the client may have sent a valid token, which nobody looked at.
-fn turned_on() -> ServiceError {
+pub(crate) fn turned_on() -> ServiceError {
     ServiceError::new(
         ErrorCode::Unavailable,
         "authentication was turned on after this request began; retry with an access token",

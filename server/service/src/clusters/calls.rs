@@ -224,8 +224,8 @@ impl Peer {
             .roster
             .cluster(location)
             .filter(|it| !account.roster.retired.contains(&it.secret_hash));
-        let cluster = cluster
-            .ok_or_else(|| unavailable(format!("location {location} has no cluster at the moment")))?;
+        let cluster =
+            cluster.ok_or_else(|| unavailable(format!("location {location} currently has no cluster")))?;
         let credential = Credential {
             secret: account.secret,
             recipient: cluster.secret_hash,

@@ -30,7 +30,7 @@ pub use self::calls::{
 };
 pub(crate) use self::health::Problem;
 pub use self::pool::{Lane, OpenRequest, Pool, connector};
-use crate::auth::{Ending, Guest, missing};
+use crate::auth::{Ending, Guest, turned_on};
 
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
@@ -135,7 +135,7 @@ impl Clusters {
             let refusal = account.as_ref().and_then(|it| {
                 self.may_serve(it)
                     .err()
-                    .or(it.roster.requires_tokens.then(missing))
+                    .or(it.roster.requires_tokens.then(turned_on))
             });
             // Only at a change, because the owner of the data directory is still served.
             if let Some(why) = refusal.clone().filter(|_| refusal != before) {
