@@ -7,7 +7,7 @@ from pathlib import Path
 import posts
 import s2
 from load import Load
-from nats import Nats
+from nats import Nats, NatsCluster
 from options import Benchmark, add_number, add_servers, at_least
 from processes import stolen_seconds
 from redis import Redis
@@ -15,7 +15,7 @@ from report import Row, Table, in_turns, progress
 from servers import Server, running
 from synced import waits_for_sync
 
-PIPELINED = [s2.Millrace(), s2.MillraceCluster(), s2.S2Lite(), Nats(), Redis()]
+PIPELINED = [s2.Millrace(), s2.MillraceCluster(), s2.S2Lite(), Nats(), NatsCluster(), Redis()]
 UNARY = [posts.Millrace(), posts.MillraceDurable(), posts.Electric(), posts.S2Lite()]
 
 

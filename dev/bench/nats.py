@@ -9,8 +9,10 @@ import os
 import re
 import socket
 import sys
+import time
 from pathlib import Path
 
+from http_client import Client
 from load import BODY, Answers, Load
 from programs import CACHE, find, output, script
 from servers import Server
@@ -35,6 +37,8 @@ def install() -> Path:
 class Nats(Server):
     name = "nats"
     durability = "sync_interval: always"
+    # A node drops messages for a new stream or consumer on another node until it has learned the route.
+    routing_seconds = 0
 
     def program(self) -> str:
         usual = "nats-server" if os.environ.get("NATS_SERVER") else install()
@@ -51,13 +55,14 @@ class Nats(Server):
             server.write(hello(b"made"))
             for stream in range(load.streams):
                 settings = {"name": f"S{stream}", "subjects": [f"records.{stream}"], "storage": "file"}
-                asked = json.dumps(settings | {"retention": "limits", "num_replicas": 1}).encode()
+                asked = json.dumps(settings | {"retention": "limits", "num_replicas": self.nodes}).encode()
                 server.write(publish(b"$JS.API.STREAM.CREATE.S%d" % stream, b"made", asked))
                 server.flush()
                 while (line := server.readline()) and not line.startswith(b"MSG "):
                     pass
                 if b'"did_create":true' not in (answer := server.readline()):
                     raise RuntimeError(f"no stream was made: {answer!r}")
+        time.sleep(self.routing_seconds)
 
     def drive(self, port: int, load: Load) -> Answers:
         appends = {
@@ -72,10 +77,39 @@ class Nats(Server):
             server.sendall(hello(b"read"))
             for stream in range(load.streams):
                 settings = json.dumps({"stream_name": f"S{stream}", "config": consumer}).encode()
-                ask(server, publish(b"$JS.API.CONSUMER.CREATE.S%d.all" % stream, b"read", settings), b"}\r\n")
+                ask(
+                    server,
+                    publish(b"$JS.API.CONSUMER.CREATE.S%d.all" % stream, b"read", settings),
+                    b"}\r\n",
+                    b"}\r\nPING\r\n",
+                )
+            time.sleep(self.routing_seconds)
+            for stream in range(load.streams):
                 pull = b'{"batch":%d,"no_wait":true}' % (answers.appends + 1)
                 request = publish(b"$JS.API.CONSUMER.MSG.NEXT.S%d.all" % stream, b"read", pull)
-                self.compare_counts(ask(server, request, b"\r\n\r\n\r\n").count(BODY), answers.by_stream[stream])
+                pulled = ask(server, request, b"\r\n\r\n\r\n", b"\r\n\r\n\r\nPING\r\n")
+                self.compare_counts(pulled.count(BODY), answers.by_stream[stream])
+
+
+class NatsCluster(Nats):
+    """Takes nine ports: three each for clients, routes and monitoring."""
+
+    name = "nats-3"
+    nodes = 3
+    routing_seconds = 1
+
+    def command(self, directory: Path, port: int) -> list[str]:
+        routes = [f"nats://127.0.0.1:{port + 3 + node}" for node in range(3)]
+        for node, route in enumerate(routes):
+            (home := directory / f"node-{node + 1}").mkdir(exist_ok=True)
+            cluster = json.dumps({"name": "bench", "listen": route.removeprefix("nats://"), "routes": routes})
+            with Path(super().command(home, port + node)[-1]).open("a") as settings:
+                settings.write(f"server_name: {home.name}\nhttp: 127.0.0.1:{port + 6 + node}\ncluster: {cluster}\n")
+        start = 'for file in node-*/settings; do "$0" --config "$file" & nodes="$nodes $!"; done'
+        return ["sh", "-c", f"trap 'kill $nodes; wait' INT TERM; {start}; wait", self.program()]
+
+    def is_ready(self, port: int) -> bool:
+        return all(Client(port + 6 + node).send("GET", "/healthz").status == 200 for node in range(3))
 
 
 def hello(inbox: bytes) -> bytes:

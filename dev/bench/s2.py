@@ -67,6 +67,8 @@ class Millrace(S2Server):
 
 
 class MillraceCluster(Millrace):
+    nodes = 3
+
     def __init__(self) -> None:
         super().__init__()
         self.name = "millrace-3"

@@ -20,6 +20,8 @@ class Server:
     name: str
     # Its durability setting, in its own terms.
     durability = "default"
+    # If there are several, they are the children of the process that `command` starts.
+    nodes = 1
     start_seconds = 120
 
     def program(self) -> str:

@@ -138,12 +138,12 @@ def _run(connections: list[Connection], readable: select.epoll, load: Load) -> T
                 tally.sent += len(done)
 
 
-def ask(server: socket.socket, request: bytes, end: bytes) -> bytearray:
-    """Sends the request, and receives until the response ends with `end`."""
+def ask(server: socket.socket, request: bytes, *ends: bytes) -> bytearray:
+    """Sends the request, and receives until the response ends with one of `ends`."""
     server.settimeout(PATIENCE_SECONDS)
     server.sendall(request)
     response = bytearray()
-    while not response.endswith(end):
+    while not response.endswith(ends):
         if not (arrived := server.recv(1 << 20)):
             raise RuntimeError(f"the server closed the connection after {response[-300:]!r}")
         response += arrived
