@@ -8,6 +8,7 @@ from pathlib import Path
 
 import appends
 import followers
+import new_streams
 import versus
 from options import Benchmark, add_number
 from plot import bars
@@ -15,13 +16,22 @@ from programs import ROOT
 from report import Table
 
 PAGE = ROOT / "docs/internals/benchmarks.md"
-BENCHMARKS = {it.name: it for it in [*versus.BENCHMARKS, *appends.BENCHMARKS, followers.BENCHMARK]}
+BENCHMARKS = {
+    it.name: it for it in [*versus.BENCHMARKS, *appends.BENCHMARKS, new_streams.BENCHMARK, followers.BENCHMARK]
+}
 # For each block of the page, its benchmarks and the columns that its plot shows.
 BLOCKS = {
     "versus": (["small", "large"], []),
     "compare": (["compare"], ["CPU µs/append", "p99 ms"]),
     "unary": (["unary"], ["records/s", "CPU µs/append"]),
+    "new-streams": (["new-streams"], []),
     "followers": (["followers"], ["CPU µs/delivery", "KiB/idle follower"]),
+}
+# A program does not report how it was compiled.
+BUILDS = {
+    "thin": "the thin LTO build of `make build`",
+    "fat": "a fat LTO build",
+    "pgo": "a fat LTO build with profile-guided optimization",
 }
 
 
@@ -37,7 +47,8 @@ def conditions(options: Namespace) -> str:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     machine = f"{os.cpu_count()} cores ({model[1] if model else os.uname().machine})"
     return (
-        f'Medians from `make bench ARGS="page --rounds {options.rounds} --seconds {options.seconds:g}"`, '
+        f'Medians from `make bench ARGS="page --rounds {options.rounds} --seconds {options.seconds:g} '
+        f'--build {options.build}"`, with {BUILDS[options.build]}, '
         f"in {time.strftime('%B %Y')}, on {machine} with Linux {os.uname().release.partition('-')[0]}."
     )
 
@@ -51,6 +62,7 @@ def measure(name: str, options: Namespace) -> list[Table]:
 
 def add_options(parser: ArgumentParser) -> None:
     add_number(parser, "--seconds", 5, "measured time of a run", minimum=0.1)
+    parser.add_argument("--build", choices=BUILDS, required=True, help="how Millrace was compiled; the page states it")
     parser.add_argument("--page", type=Path, default=PAGE, metavar="FILE", help="the plots are written beside it")
 
 

@@ -15,6 +15,7 @@ import followers
 import frontends
 import locations
 import measure
+import new_streams
 import page
 import steady
 import store_requests
@@ -28,6 +29,7 @@ BENCHMARKS = [
     page.BENCHMARK,
     *versus.BENCHMARKS,
     *appends.BENCHMARKS,
+    new_streams.BENCHMARK,
     followers.BENCHMARK,
     ttl.BENCHMARK,
     churn.BENCHMARK,
