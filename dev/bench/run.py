@@ -19,6 +19,7 @@ import new_streams
 import page
 import steady
 import store_requests
+import train
 import ttl
 import versus
 import watches
@@ -42,6 +43,7 @@ BENCHMARKS = [
     *measure.BENCHMARKS,
     copy_rate.BENCHMARK,
     copy_kills.BENCHMARK,
+    train.BENCHMARK,
 ]
 
 
