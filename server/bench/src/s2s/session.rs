@@ -21,8 +21,8 @@ use super::{read_whole, refused};
 use crate::batch::EncodedBatch;
 use crate::driver::{Ack, Acks, Batches, Delivery, DriveError, Inputs};
 
-/// Batches that wait for the connection; more than one, so that it always has something to send.
-const QUEUED_BATCHES_MAX: usize = 2;
+/// Batches that wait for the connection. Those in flight are limited by the workload.
+const QUEUED_BATCHES_MAX: usize = 64;
 
 /// Sends the request at once. A refusal is reported in place of the first message.
 pub(super) fn open(connection: &Connection, mut request: Request<Body>) -> Messages<Connection> {
@@ -61,9 +61,21 @@ impl S2sInputs {
     /// Also returns the request body, which ends when the inputs are dropped.
     pub(super) fn channel() -> (Self, Body) {
         let (sender, mut frames) = mpsc::channel(QUEUED_BATCHES_MAX);
-        let frames = stream::poll_fn(move |cx| frames.poll_recv(cx));
+        // HTTP/2 makes a system call for each piece of a body, so batches that are ready together are joined.
+        let frames = stream::poll_fn(move |cx| frames.poll_recv(cx))
+            .ready_chunks(QUEUED_BATCHES_MAX)
+            .flat_map(|ready| stream::iter(joined(ready)));
         (Self(sender), Body::from_stream(frames.map(Ok::<_, Infallible>)))
     }
+}
+
+/// Large batches are not worth a copy.
+fn joined(frames: Vec<Bytes>) -> Vec<Bytes> {
+    const COPIED_BELOW: usize = 4096;
+    if frames.len() > 1 && frames.iter().all(|frame| frame.len() < COPIED_BELOW) {
+        return vec![frames.concat().into()];
+    }
+    frames
 }
 
 #[async_trait]

@@ -73,8 +73,9 @@ pub async fn write(load: &Load, stream: usize, until: WriteUntil) -> Result<()> 
         chain: state.acked(),
     };
     tokio::try_join!(
-        sender.run(inputs),
-        receive(load, stream, acks, in_flight, &spares)
+        biased;
+        receive(load, stream, acks, in_flight, &spares),
+        sender.run(inputs)
     )
     .with_context(|| format!("writing {}", state.name.stream))?;
     state.finish();
