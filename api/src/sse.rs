@@ -1,6 +1,6 @@
 //! Server-sent events of a read, and the event id with which an interrupted read goes on.
 
-use std::fmt;
+use std::fmt::{self, Write};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -83,13 +83,20 @@ pub fn write_batch<'a>(
     format: Format,
 ) -> Result<(), ScanError> {
     let start = out.len();
-    out.extend_from_slice(format!("event: batch\nid: {id}\ndata: ").as_bytes());
+    out.extend_from_slice(batch_head(id).as_bytes());
     if let Err(error) = json::write_read_batch(out, encoded, tail, format) {
         out.truncate(start);
         return Err(error);
     }
     out.extend_from_slice(b"\n\n");
     Ok(())
+}
+
+/// The start of a `batch` event, up to its JSON.
+pub fn batch_head(id: LastEventId) -> String {
+    let mut head = String::with_capacity(64);
+    write!(head, "event: batch\nid: {id}\ndata: ").expect("a string grows");
+    head
 }
 
 /// The stream was deleted and created again; the events that follow start at its first record. It has no ID, so a client

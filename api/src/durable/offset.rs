@@ -41,7 +41,12 @@ impl Offset {
 
 impl fmt::Display for Offset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016}_{:013}000", self.seq_num, self.tag)
+        // The formatter would pad one character at a time, and each delivery to a follower has three offsets.
+        let zeros = |width: usize, number: u64| {
+            &"0000000000000000"[..width.saturating_sub(number.max(1).ilog10() as usize + 1)]
+        };
+        let Self { seq_num, tag } = *self;
+        write!(f, "{}{seq_num}_{}{tag}000", zeros(16, seq_num), zeros(13, tag))
     }
 }
 

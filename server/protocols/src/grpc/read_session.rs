@@ -23,17 +23,18 @@ pub(super) fn reply(frontend: Access, session: Box<ReadSession>, compression: Co
     compression::declared(compression, reply)
 }
 
+#[derive(Clone, Copy)]
 struct Messages(Compression);
 
 impl Encode for Messages {
     const RENDERING: Rendering = Rendering::Protobuf;
 
-    fn form(&self) -> Option<Form> {
-        Some(match self.0 {
+    fn form(&self) -> Form {
+        match self.0 {
             Compression::None => Form::Grpc,
             Compression::Zstd => Form::GrpcZstd,
             Compression::Gzip => Form::GrpcGzip,
-        })
+        }
     }
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {

@@ -124,7 +124,9 @@ async fn events(
         (seen.is_none() && matches!(request.start, ReadStart::TailOffset(_))).then(|| session.position());
     events.stream_tag =
         (sse::is_event_source(parts) && session.may_tag_event_ids()).then(|| session.tags().own);
-    let body = written_by(|output| sse::run(call.access.for_session(), session, first, events, output));
+    // Boxed, because a future has room for its arguments twice.
+    let (access, first) = (Box::new(call.access.for_session()), first.map(Box::new));
+    let body = written_by(|output| sse::run(access, session, first, events, output));
     Ok(revocable(&call.access, reply::stream(media::EVENT_STREAM, body)))
 }
 

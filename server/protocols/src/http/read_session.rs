@@ -11,17 +11,18 @@ use millrace_server_service::session::read::{self, Encode};
 
 use super::frames::{read_event, terminal};
 
+#[derive(Clone, Copy)]
 struct Frames(Compression);
 
 impl Encode for Frames {
     const RENDERING: Rendering = Rendering::Protobuf;
 
-    fn form(&self) -> Option<Form> {
-        Some(match self.0 {
+    fn form(&self) -> Form {
+        match self.0 {
             Compression::None => Form::S2s,
             Compression::Zstd => Form::S2sZstd,
             Compression::Gzip => Form::S2sGzip,
-        })
+        }
     }
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {

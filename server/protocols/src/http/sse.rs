@@ -4,7 +4,7 @@ use axum::extract::Query;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use millrace_api::json::Format;
+use millrace_api::json::{self, Format};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::{ReadRequest, ReadStart};
@@ -12,8 +12,8 @@ use millrace_api::sse::{self, LastEventId, Ping};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output};
 use millrace_server_service::access::Access;
-use millrace_server_service::operations::types::ReadEvent;
-use millrace_server_service::operations::{Form, ReadSession, Rendering};
+use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
+use millrace_server_service::operations::{Form, ReadSession, Rendering, SharedBatch};
 use millrace_server_service::session::read::{self, Encode};
 
 use super::read::{json_capacity, parts};
@@ -86,6 +86,7 @@ pub(super) async fn open(
 }
 
 /// Writes events. Counts what was sent since the client's first request, over its reconnections.
+#[derive(Clone, Copy)]
 pub(super) struct Events {
     format: Format,
     count: u64,
@@ -110,6 +111,18 @@ impl Events {
         }
     }
 
+    /// Returns the ID of the batch's event.
+    fn count_batch(&mut self, seq_num: SeqNum, count: usize, metered_bytes: usize) -> LastEventId {
+        self.count = self.count.saturating_add(count as u64);
+        self.bytes = self.bytes.saturating_add(metered_bytes as u64);
+        LastEventId {
+            seq_num,
+            count: self.count,
+            bytes: self.bytes,
+            stream_tag: self.stream_tag,
+        }
+    }
+
     fn write(&mut self, event: ReadEvent) -> Result<Bytes, ServiceError> {
         let mut out = Vec::new();
         if let Some((start, tag)) = self.start.take().zip(self.stream_tag)
@@ -127,14 +140,7 @@ impl Events {
         }
         match event {
             ReadEvent::Batch(batch) => {
-                self.count = self.count.saturating_add(batch.count as u64);
-                self.bytes = self.bytes.saturating_add(batch.metered_bytes as u64);
-                let id = LastEventId {
-                    seq_num: batch.last_seq_num,
-                    count: self.count,
-                    bytes: self.bytes,
-                    stream_tag: self.stream_tag,
-                };
+                let id = self.count_batch(batch.last_seq_num, batch.count, batch.metered_bytes);
                 out.reserve(json_capacity(&batch));
                 sse::write_batch(&mut out, id, parts(&batch), batch.tail, self.format)?;
                 out.shrink_to_fit();
@@ -153,9 +159,24 @@ fn ping(timestamp: u64, tail: Option<StreamPosition>, out: &mut Vec<u8>) {
 impl Encode for Events {
     const RENDERING: Rendering = Rendering::Json;
 
-    /// None: every event contains how much its client has received before.
-    fn form(&self) -> Option<Form> {
-        None
+    fn form(&self) -> Form {
+        match self.format {
+            Format::Raw => Form::EventsRaw,
+            Format::Base64 => Form::EventsBase64,
+        }
+    }
+
+    fn encode_shared(&mut self, batch: RecordBatch) -> Result<Vec<Bytes>, ServiceError> {
+        let mut out = Vec::with_capacity(json_capacity(&batch));
+        json::write_read_batch(&mut out, parts(&batch), batch.tail, self.format)?;
+        out.extend_from_slice(b"\n\n");
+        out.shrink_to_fit();
+        Ok(vec![out.into()])
+    }
+
+    fn prefix(&mut self, batch: &SharedBatch) -> Option<Bytes> {
+        let id = self.count_batch(batch.last_seq_num, batch.count, batch.metered_bytes);
+        Some(sse::batch_head(id).into())
     }
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {
@@ -166,9 +187,9 @@ impl Encode for Events {
 /// Writes `first`, then the events of the session, then the mark of a clean end. A failure is an event of its own,
 /// without that mark.
 pub(super) async fn run(
-    frontend: Access,
+    frontend: Box<Access>,
     mut session: Box<ReadSession>,
-    first: Option<ReadEvent>,
+    first: Option<Box<ReadEvent>>,
     mut events: Events,
     output: Output,
 ) -> Result<(), Broken> {
@@ -176,7 +197,7 @@ pub(super) async fn run(
         output.send(sse::RESET_EVENT.into()).await?;
     }
     if let Some(event) = first {
-        match read::encode(&mut session, &mut events, event) {
+        match read::encode(&mut session, &mut events, *event) {
             Ok(chunks) => {
                 for chunk in chunks {
                     output.send(chunk).await?;

@@ -24,15 +24,40 @@ struct State<T> {
     io: T,
     /// Bytes that were read in search of the end. HTTP gets them first.
     ahead: Vec<u8>,
+    /// A flush has ended, and no write was tried since.
+    is_flushed: bool,
 }
 
 pub(super) fn watch<T>(io: T) -> (Shared<T>, Hangup<T>) {
     let ahead = Vec::new();
-    let state = Arc::new(Mutex::new(State { io, ahead }));
+    let state = Arc::new(Mutex::new(State {
+        io,
+        ahead,
+        is_flushed: true,
+    }));
     (Shared(state.clone()), Hangup(state))
 }
 
+impl<T> Shared<T> {
+    /// Puts back bytes that were read and not used.
+    pub(super) fn unread(&self, bytes: &[u8]) {
+        self.0.lock().ahead.splice(..0, bytes.iter().copied());
+    }
+}
+
+impl<T: Unpin> State<T> {
+    fn for_write(&mut self) -> Pin<&mut T> {
+        self.is_flushed = false;
+        Pin::new(&mut self.io)
+    }
+}
+
 impl<T: AsyncRead + Unpin> Hangup<T> {
+    /// Whether a flush has ended since the last call, and no write was tried after it.
+    pub(super) fn take_flushed(&self) -> bool {
+        std::mem::take(&mut self.0.lock().is_flushed)
+    }
+
     /// Ready when the client has closed its side, or the connection has failed.
     pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
@@ -65,7 +90,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Shared<T> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Shared<T> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0.lock().io).poll_write(cx, bytes)
+        self.0.lock().for_write().poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -73,7 +98,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Shared<T> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0.lock().io).poll_write_vectored(cx, slices)
+        self.0.lock().for_write().poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -81,7 +106,10 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Shared<T> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().io).poll_flush(cx)
+        let mut state = self.0.lock();
+        ready!(state.for_write().poll_flush(cx))?;
+        state.is_flushed = true;
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

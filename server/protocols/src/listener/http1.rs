@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::BoxError;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::http::{HeaderName, HeaderValue, Method, Version, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -20,8 +21,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use millrace_relay::rare;
 use millrace_server_base::memory::extra_head_bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use super::follower::{self, Framing};
+use super::hangup::{Hangup, Shared};
 use super::head_timer::HeadTimer;
 use super::peer::{Busy, Peer};
 use super::probe::Probe;
@@ -51,70 +55,135 @@ pub(super) async fn serve<T>(
     routes: Routes,
     peer: Arc<Peer>,
     idle_timeout: Duration,
-) -> hyper::Result<()>
+) -> Result<(), BoxError>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let persistence = Persistence::new(idle_timeout);
-    let (io, hangup) = hangup::watch(io);
-    let in_read_session = Arc::new(AtomicBool::new(false));
-    let has_closed = Arc::new(AtomicBool::new(false));
-    let service = {
-        let (peer, in_read_session, has_closed) = (peer.clone(), in_read_session.clone(), has_closed.clone());
-        service_fn(move |mut request: hyper::Request<Incoming>| {
-            let is_read = is_read_session(&request);
-            in_read_session.store(is_read, Ordering::Relaxed);
-            let busy = peer.begin(&mut request);
-            answer(
-                &routes,
-                persistence.clone(),
-                busy,
-                is_read.then(|| has_closed.clone()),
-                request,
-            )
-        })
+    let (mut io, hangup) = hangup::watch(io);
+    let connection = Connection {
+        routes,
+        peer,
+        idle_timeout,
+        hangup,
+        reader: Arc::default(),
     };
-    let mut connection = Builder::new()
-        .timer(HeadTimer::new(idle_timeout))
-        // Time for the head of a request, counted from the end of the request before it.
-        .header_read_timeout(idle_timeout)
-        .max_header_size(HEAD_BYTES_MAX)
-        .max_buf_size(BUFFER_BYTES_MAX)
-        // A client may end its own direction after the request and still wait for acknowledgements.
-        .half_close(true)
-        .serve_connection(TokioIo::new(io), service);
-    let last_call = pin!(last_call(&peer.closing).fuse());
-    let mut last_call = rare(last_call);
-    let ended = poll_fn(|cx| {
-        if last_call.poll_unpin(cx).is_ready() {
-            Pin::new(&mut connection).graceful_shutdown();
+    let ended = loop {
+        // Boxed, so that a follower has no room for it.
+        let mut follower = match Box::pin(connection.serve_requests(&mut io)).await {
+            Ok(Some(follower)) => follower,
+            Ok(None) => break Ok(()),
+            Err(error) => break Err(error.into()),
+        };
+        let mut written = pin!(follower::write_body(
+            &mut io,
+            &mut follower.body,
+            follower.framing
+        ));
+        let written = poll_fn(|cx| {
+            connection.watch_reader(cx);
+            written.as_mut().poll(cx)
+        });
+        match written.await {
+            Ok(()) if follower.keeps_alive => {}
+            written => break written.map_err(BoxError::from),
         }
-        // `poll_without_shutdown` would end before the last response has left hyper's buffer.
-        if let Poll::Ready(ended) = connection.poll_unpin(cx) {
-            return Poll::Ready(ended);
+    };
+    // The response is dropped before the wait.
+    connection.reader.follower.lock().take();
+    if ended.is_ok() || !connection.peer.is_close_delimited.load(Ordering::Relaxed) {
+        Box::pin(linger(io)).await;
+    }
+    ended
+}
+
+struct Connection<T> {
+    routes: Routes,
+    peer: Arc<Peer>,
+    idle_timeout: Duration,
+    hangup: Hangup<T>,
+    reader: Arc<Reader>,
+}
+
+/// What a connection and its read session tell each other.
+#[derive(Default)]
+struct Reader {
+    /// The latest request is for a read session.
+    is_in_session: AtomicBool,
+    /// The client has closed its side.
+    has_closed: Arc<AtomicBool>,
+    /// A response that has left hyper.
+    follower: Mutex<Option<Box<Follower>>>,
+}
+
+struct Follower {
+    body: Answer,
+    framing: Framing,
+    keeps_alive: bool,
+}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
+    /// Runs hyper until the connection ends, or until a response continues as a [`follower`].
+    async fn serve_requests(&self, io: &mut Shared<T>) -> hyper::Result<Option<Box<Follower>>> {
+        let persistence = Persistence::new(self.idle_timeout);
+        let service = service_fn(|mut request: hyper::Request<Incoming>| {
+            let busy = self.peer.begin(&mut request);
+            answer(&self.routes, persistence.clone(), busy, &self.reader, request)
+        });
+        let mut http = Builder::new()
+            .timer(HeadTimer::new(self.idle_timeout))
+            // Time for the head of a request, counted from the end of the request before it.
+            .header_read_timeout(self.idle_timeout)
+            .max_header_size(HEAD_BYTES_MAX)
+            .max_buf_size(BUFFER_BYTES_MAX)
+            // A client may end its own direction after the request and still wait for acknowledgements.
+            .half_close(true)
+            .serve_connection(TokioIo::new(io), service);
+        let last_call = pin!(last_call(&self.peer.closing).fuse());
+        let mut last_call = rare(last_call);
+        let mut follower = None;
+        let ended = poll_fn(|cx| {
+            if last_call.poll_unpin(cx).is_ready() {
+                Pin::new(&mut http).graceful_shutdown();
+            }
+            loop {
+                // `poll_without_shutdown` would end before the last response has left hyper's buffer.
+                if let Poll::Ready(ended) = http.poll_unpin(cx) {
+                    return Poll::Ready(ended.map(|()| None));
+                }
+                if follower.is_some() && self.hangup.take_flushed() {
+                    return Poll::Ready(Ok(follower.take()));
+                }
+                let Some(left) = self.reader.follower.lock().take() else {
+                    break;
+                };
+                // Only a flush from now on shows that hyper's buffer is empty.
+                follower = Some(left);
+                self.hangup.take_flushed();
+            }
+            self.watch_reader(cx);
+            Poll::Pending
+        })
+        .await;
+        if ended.as_ref().is_err_and(hyper::Error::is_parse) {
+            self.peer.refused_head();
         }
-        // A reader that closes its side may have left. Its session must not count until a heartbeat fails.
-        if in_read_session.load(Ordering::Relaxed)
-            && !has_closed.load(Ordering::Relaxed)
-            && peer.activity().requests > 0
-            && hangup.poll(cx).is_ready()
+        let parts = http.into_parts();
+        parts.io.into_inner().unread(&parts.read_buf);
+        ended
+    }
+
+    /// A reader that closes its side may have left. Its session must not count until a heartbeat fails.
+    fn watch_reader(&self, cx: &mut Context<'_>) {
+        if self.reader.is_in_session.load(Ordering::Relaxed)
+            && !self.reader.has_closed.load(Ordering::Relaxed)
+            && self.peer.activity().requests > 0
+            && self.hangup.poll(cx).is_ready()
         {
-            has_closed.store(true, Ordering::Relaxed);
+            self.reader.has_closed.store(true, Ordering::Relaxed);
             // The response starts its probes when it is polled again.
             cx.waker().wake_by_ref();
         }
-        Poll::Pending
-    })
-    .await;
-    if ended.as_ref().is_err_and(hyper::Error::is_parse) {
-        peer.refused_head();
     }
-    // A statement of its own, so that the response is dropped before the wait.
-    let io = connection.into_parts().io.into_inner();
-    if ended.is_ok() || !peer.is_close_delimited.load(Ordering::Relaxed) {
-        linger(io).await;
-    }
-    ended
 }
 
 fn is_read_session(request: &hyper::Request<Incoming>) -> bool {
@@ -165,13 +234,16 @@ fn answer(
     routes: &Routes,
     persistence: Persistence,
     busy: Busy,
-    reader_has_closed: Option<Arc<AtomicBool>>,
+    reader: &Arc<Reader>,
     request: hyper::Request<Incoming>,
 ) -> ResponseFuture {
     let stays = asks_to_stay(&request);
     let is_heavy = extra_head_bytes(request.uri(), request.headers()) > KEPT_HEAD_BYTES_MAX;
     let has_chunks = request.version() != Version::HTTP_10;
-    let reader = reader_has_closed.map(|has_closed| (request.uri().clone(), has_closed));
+    let is_read = is_read_session(&request);
+    reader.is_in_session.store(is_read, Ordering::Relaxed);
+    let probed = is_read.then(|| (request.uri().clone(), reader.has_closed.clone()));
+    let reader = (request.method() == Method::GET && request.body().is_end_stream()).then(|| reader.clone());
     let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
     let request = request.map(|inner| {
         Body::new(Watched {
@@ -190,25 +262,69 @@ fn answer(
             busy.peer().is_close_delimited.store(true, Ordering::Relaxed);
         }
         persistence.tell(busy.peer(), &mut response, stays);
-        let probe = reader.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
+        let probe = probed.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
+        let handover = reader.filter(|_| is_session(&response)).map(|reader| Handover {
+            reader,
+            framing: if has_chunks {
+                Framing::Chunked
+            } else {
+                Framing::UntilClose
+            },
+            keeps_alive: stays && response.headers().get(header::CONNECTION) != Some(&CLOSE),
+        });
         Ok(response.map(|body| Answer {
             body,
             probe,
-            _busy: busy,
+            handover,
+            busy: Some(busy),
         }))
     })
+}
+
+fn is_session(response: &Response) -> bool {
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|it| it == media::EVENT_STREAM || it == media::S2S)
+        && response.status() == StatusCode::OK
+        && !has_length(response)
 }
 
 fn has_length(response: &Response) -> bool {
     response.body().size_hint().exact().is_some() || response.headers().contains_key(header::CONTENT_LENGTH)
 }
 
-/// The body of a response. The connection is busy until hyper drops it.
+/// The body of a response. The connection is busy until it is dropped.
 struct Answer {
     body: Body,
     /// Set for a read session.
     probe: Option<Probe>,
-    _busy: Busy,
+    /// Set if it leaves hyper when it first has to wait.
+    handover: Option<Handover>,
+    /// `None` once it has left.
+    busy: Option<Busy>,
+}
+
+struct Handover {
+    reader: Arc<Reader>,
+    framing: Framing,
+    keeps_alive: bool,
+}
+
+impl Answer {
+    fn hand_over(&mut self, to: &Handover) {
+        // hyper must neither write more nor end the response.
+        let never = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
+        let body = Self {
+            body: std::mem::replace(&mut self.body, never),
+            probe: self.probe.take(),
+            handover: None,
+            busy: self.busy.take(),
+        };
+        *to.reader.follower.lock() = Some(Box::new(Follower {
+            body,
+            framing: to.framing,
+            keeps_alive: to.keeps_alive,
+        }));
+    }
 }
 
 impl HttpBody for Answer {
@@ -220,6 +336,9 @@ impl HttpBody for Answer {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Some(to) = self.handover.take_if(|_| polled.is_pending()) {
+            self.hand_over(&to);
+        }
         match &mut self.probe {
             Some(probe) if polled.is_pending() => {
                 let probed = ready!(probe.poll(cx));
@@ -293,8 +412,10 @@ async fn linger<T: AsyncRead + AsyncWrite + Unpin>(mut io: T) {
 #[cfg(test)]
 mod tests {
     use axum::Router;
+    use axum::extract::Path;
     use axum::routing::get;
     use millrace_server_base::config::ConnectionLimits;
+    use millrace_server_base::rpc::output::{Broken, written_by};
     use tokio::io::DuplexStream;
     use tokio::task::JoinHandle;
     use tokio::time::{Instant, sleep};
@@ -302,7 +423,7 @@ mod tests {
 
     use super::*;
 
-    type Served = JoinHandle<hyper::Result<()>>;
+    type Served = JoinHandle<Result<(), BoxError>>;
 
     /// A connection as a node has it, and what ends the node.
     fn connection() -> (DuplexStream, Served, CancellationToken) {
@@ -316,10 +437,66 @@ mod tests {
         let router = Router::new()
             .route("/", get(|| async { "answer" }))
             .route("/large", get(|| async { "x".repeat(200_000) + "answer" }))
+            .route("/events/{first}/{end}", get(events))
             .route("/slow", get(slow));
         let idle_timeout = ConnectionLimits::default().idle_timeout;
         let served = tokio::spawn(serve(server, Routes::new(router), peer, idle_timeout));
         (client, served, shutdown)
+    }
+
+    /// So many bytes at once, and after a pause a word and an end that is `clean` or an error.
+    async fn events(Path((first, end)): Path<(usize, String)>) -> Response {
+        let body = written_by(|output| async move {
+            output.send("x".repeat(first).into()).await?;
+            sleep(Duration::from_secs(100)).await;
+            output.send("la".into()).await?;
+            output.send("ter".into()).await?;
+            if end == "clean" { Ok(()) } else { Err(Broken) }
+        });
+        crate::web::reply::stream(media::EVENT_STREAM, body)
+    }
+
+    /// All that follows the first response head, for a client that starts to read late.
+    async fn after_head(requests: &str) -> String {
+        let (mut client, _served, _shutdown) = connection();
+        client.write_all(requests.as_bytes()).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let mut all = String::new();
+        client.read_to_string(&mut all).await.unwrap();
+        all.split_once("\r\n\r\n").unwrap().1.to_owned()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_that_leaves_hyper_is_whole_and_the_next_request_is_served() {
+        // The larger one does not fit into the socket.
+        for first in [1, 100_000] {
+            for (headers, stays) in [("", true), ("connection: close\r\n", false)] {
+                let rest = after_head(&format!(
+                    "GET /events/{first}/clean HTTP/1.1\r\n{headers}\r\nGET / HTTP/1.1\r\n\r\n"
+                ))
+                .await;
+                // hyper would make a chunk of each piece.
+                let body = format!("{first:X}\r\n{}\r\n5\r\nlater\r\n0\r\n\r\n", "x".repeat(first));
+                let next = rest.strip_prefix(&body).expect("the whole body");
+                assert_eq!((next.ends_with("answer"), next.is_empty()), (stays, !stays));
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_gets_no_last_chunk_after_an_error_and_no_chunks_in_http_1_0() {
+        let next = "\r\n\r\nGET / HTTP/1.1\r\n\r\n";
+        assert_eq!(
+            after_head(&format!("GET /events/1/broken HTTP/1.1{next}")).await,
+            "1\r\nx\r\n5\r\nlater\r\n"
+        );
+        assert_eq!(
+            after_head(&format!(
+                "GET /events/1/clean HTTP/1.0\r\nconnection: keep-alive{next}"
+            ))
+            .await,
+            "xlater"
+        );
     }
 
     async fn ask(client: &mut DuplexStream, headers: &str) -> String {
@@ -348,7 +525,15 @@ mod tests {
         let rests = Instant::now();
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
         assert_eq!(rests.elapsed().as_secs(), 75);
-        assert!(served.await.unwrap().unwrap_err().is_timeout());
+        assert!(
+            served
+                .await
+                .unwrap()
+                .unwrap_err()
+                .downcast::<hyper::Error>()
+                .unwrap()
+                .is_timeout()
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -363,7 +548,15 @@ mod tests {
         client.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
         client.read_to_end(&mut Vec::new()).await.unwrap();
         assert_eq!(answered.elapsed().as_secs(), 75);
-        assert!(served.await.unwrap().unwrap_err().is_timeout());
+        assert!(
+            served
+                .await
+                .unwrap()
+                .unwrap_err()
+                .downcast::<hyper::Error>()
+                .unwrap()
+                .is_timeout()
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Connections of clients: accepts them, tells HTTP/1.1 from HTTP/2, serves a router on each, and ends them all.
 //!
 //! ```text
-//!  accept (places) ─► stall ─► TLS ─► sniff ─┬─► http1 (hangup) ──────────────► router
+//!  accept (places) ─► stall ─► TLS ─► sniff ─┬─► http1 (hangup, follower) ────► router
 //!                                            └─► http2 (joined frames) ◄─ gather
 //! ```
 //!
@@ -11,6 +11,7 @@
 
 mod cut_log;
 mod eviction;
+mod follower;
 mod gather;
 mod hangup;
 mod head_timer;
@@ -32,7 +33,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
+use axum::{BoxError, Router};
 use millrace_relay::rare;
 use millrace_server_base::config::ConnectionLimits;
 use millrace_server_base::env::{BoxedIo, Listener};
@@ -49,6 +50,7 @@ use self::peer::Peer;
 use self::places::Places;
 use self::reset::ResetOnCut;
 use self::routes::Routes;
+use self::sniff::Sniffed;
 use self::stall::Impatient;
 use crate::http::Shortcut;
 
@@ -106,7 +108,7 @@ impl Server {
             connections: server.connections.clone(),
             shutdown: server.shutdown.clone(),
             cut: server.cut.clone(),
-            connection: Connection {
+            connection: Arc::new(Connection {
                 routes: server.routes.clone(),
                 tls,
                 idle_timeout: limits.idle_timeout,
@@ -116,7 +118,7 @@ impl Server {
                 streams: limits
                     .streams
                     .map(|count| Budget::new("streams", count, Duration::ZERO)),
-            },
+            }),
         };
         server.connections.spawn(acceptor.run());
         Ok(server)
@@ -172,7 +174,7 @@ struct Acceptor {
     connections: TaskTracker,
     shutdown: CancellationToken,
     cut: CancellationToken,
-    connection: Connection,
+    connection: Arc<Connection>,
 }
 
 impl Acceptor {
@@ -211,18 +213,18 @@ impl Acceptor {
             self.traffic.clone(),
         );
         let place = self.places.take(permit, peer.clone());
-        millrace_relay::spawn(self.connections.track_future(async move {
-            let _place = place;
+        let tracked = self.connections.token();
+        millrace_relay::spawn(async move {
+            let _counted = (place, tracked);
             let cut = pin!(peer.cut.cancelled());
             tokio::select! {
                 () = connection.serve(io, &peer) => {}
                 () = rare(cut) => {}
             }
-        }));
+        });
     }
 }
 
-#[derive(Clone)]
 struct Connection {
     routes: Routes,
     tls: Option<Tls>,
@@ -242,7 +244,7 @@ async fn last_call(shutdown: &CancellationToken) {
 
 impl Connection {
     /// Logs failures for debugging only: the client or the network causes them.
-    async fn serve(self, io: BoxedIo, peer: &Arc<Peer>) {
+    async fn serve(&self, io: BoxedIo, peer: &Arc<Peer>) {
         if let Err(error) = self.try_serve(io, peer).await {
             tracing::debug!(peer = %peer.addr, error, "connection ended");
         }
@@ -251,51 +253,60 @@ impl Connection {
         }
     }
 
-    async fn try_serve(
-        self,
-        io: BoxedIo,
-        peer: &Arc<Peer>,
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    /// Completes the TLS handshake, and finds the HTTP version.
+    async fn open(&self, io: BoxedIo, peer: &Arc<Peer>) -> io::Result<Sniffed<BoxedIo>> {
         let io = Impatient::new(ResetOnCut::new(io, peer.clone()), peer.congestion.clone());
         let io = match &self.tls {
             None => Box::new(io) as BoxedIo,
             Some(tls) => {
-                // Boxed, like HTTP/2 below, so that the task of every other connection keeps no room for it.
+                // Boxed, so that plain connections allocate no room for it.
                 let handshake = Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor().accept(io)));
                 let stream = tokio::select! {
                     done = handshake => done??,
-                    () = peer.closing.cancelled() => return Ok(()),
+                    () = peer.closing.cancelled() => return Ok(Sniffed::Closed),
                 };
                 Box::new(stream) as BoxedIo
             }
         };
-        let sniffed = tokio::select! {
-            sniffed = sniff::sniff(io, self.idle_timeout) => sniffed?,
-            () = last_call(&peer.closing) => return Ok(()),
-        };
-        match sniffed {
-            sniff::Sniffed::Http1(mut io) => {
-                if self.tls.is_some() {
-                    tokio::select! {
-                        read = tokio::time::timeout(self.idle_timeout, io.upgrade_proxy_request()) => read??,
-                        () = last_call(&peer.closing) => return Ok(()),
-                    }
-                }
-                http1::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
+        let sniffed = async {
+            let mut sniffed = sniff::sniff(io, self.idle_timeout).await?;
+            if let (Sniffed::Http1(io), Some(_)) = (&mut sniffed, &self.tls) {
+                tokio::time::timeout(self.idle_timeout, io.upgrade_proxy_request()).await??;
             }
-            sniff::Sniffed::Http2(io) => {
+            Ok(sniffed)
+        };
+        tokio::select! {
+            sniffed = sniffed => sniffed,
+            () = last_call(&peer.closing) => Ok(Sniffed::Closed),
+        }
+    }
+
+    async fn try_serve(&self, io: BoxedIo, peer: &Arc<Peer>) -> Result<(), BoxError> {
+        // Boxed, like HTTP/2 below, so that the task of a follower has no room for it.
+        let sniffed = Box::pin(self.open(io, peer)).await?;
+        match sniffed {
+            Sniffed::Http1(io) => {
+                http1::serve(io, self.routes.clone(), peer.clone(), self.idle_timeout).await?;
+            }
+            Sniffed::Http2(io) => {
                 let client = Client::of(peer.addr.ip());
                 // Held until the connection ends.
                 let mut wide = self.wide.of(client).lease();
                 let allowance = http2::Allowance {
                     narrow_window: (!wide.try_grow(1)).then_some(self.narrow_window),
                     in_flight: Some(self.in_flight),
-                    streams: self.streams.map(|streams| streams.of(client)),
+                    streams: self.streams.as_ref().map(|streams| streams.of(client)),
                 };
-                let serving = http2::serve(io, self.routes, peer.clone(), self.idle_timeout, allowance);
+                let serving = http2::serve(
+                    io,
+                    self.routes.clone(),
+                    peer.clone(),
+                    self.idle_timeout,
+                    allowance,
+                );
                 Box::pin(serving).await?;
             }
-            sniff::Sniffed::Closed => {}
+            Sniffed::Closed => {}
         }
         Ok(())
     }

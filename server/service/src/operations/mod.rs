@@ -81,7 +81,7 @@ use crate::context::RequestContext;
 
 pub(crate) use self::basins::page_limit;
 pub(crate) use self::expiry::RequestHolds;
-pub use self::fan_out::encoded::Form;
+pub use self::fan_out::encoded::{Form, SharedBatch};
 pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
 pub(crate) use self::resolve::{Intent, Lookup};

@@ -15,21 +15,30 @@ use tokio::task::yield_now;
 
 use crate::access::Access;
 use crate::auth::Ending;
-use crate::operations::types::ReadEvent;
-use crate::operations::{Form, ReadSession, Rendering};
+use crate::operations::types::{ReadEvent, RecordBatch};
+use crate::operations::{Form, ReadSession, Rendering, SharedBatch};
 
 /// After a batch of this size, the session waits until the connection has taken it. Otherwise a slow reader would hold
 /// as many batches as [`Output`] queues, all from its client's share of memory.
 const LARGE_BATCH_BYTES: usize = 128 * 1024;
 
 /// How a protocol writes events.
-pub trait Encode: Send {
+pub trait Encode: Copy + Send {
     const RENDERING: Rendering;
 
-    /// Set if the protocol writes an event in the same way for every session. Only then encoded replies can be shared.
-    fn form(&self) -> Option<Form>;
+    fn form(&self) -> Form;
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError>;
+
+    /// The part of a batch's event that is the same for all sessions with this form.
+    fn encode_shared(&mut self, batch: RecordBatch) -> Result<Vec<Bytes>, ServiceError> {
+        self.encode(ReadEvent::Batch(batch))
+    }
+
+    /// The part before it, which belongs to this session.
+    fn prefix(&mut self, _batch: &SharedBatch) -> Option<Bytes> {
+        None
+    }
 }
 
 /// Writes the events of the session. Returns the failure that ended it, which the caller reports to the client; `None`
@@ -41,12 +50,12 @@ pub async fn run<E: Encode + 'static>(
     encoder: E,
 ) -> Result<Option<ServiceError>, Broken> {
     session.reserve_in(frontend.read_memory(E::RENDERING));
-    let mut reading = Reading {
+    let mut reading = Box::new(Reading {
         session,
         encoder,
         chunks: VecDeque::new(),
         ending: frontend.ending(),
-    };
+    });
     let mut drained = pin!(frontend.drained());
     loop {
         // Boxed, so that the many sessions that wait at the tail have no room for it.
@@ -73,7 +82,7 @@ pub async fn run<E: Encode + 'static>(
             }
             Err(error) => return Ok(Some(error)),
         }
-        if reading.encoder.form().is_some() && reading.session.is_at_tail() {
+        if reading.session.is_at_tail() {
             reading = output.write_from(reading).await?;
         }
     }
@@ -102,20 +111,28 @@ struct Reading<E> {
     ending: Ending,
 }
 
-impl<E: Encode> Source for Reading<E> {
+impl<E: Encode> Source for Box<Reading<E>> {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
             if let Some(chunk) = self.chunks.pop_front() {
                 return Poll::Ready(Some(chunk));
             }
-            let Some(form) = self.encoder.form() else {
-                return Poll::Ready(None);
-            };
             if self.ending.poll_unpin(cx).is_ready() {
                 return Poll::Ready(None);
             }
-            let encode = |event| self.encoder.encode(event);
-            if !ready!(self.session.poll_at_tail(cx, form, encode, &mut self.chunks)) {
+            let (form, mut for_all) = (self.encoder.form(), self.encoder);
+            let Reading {
+                session,
+                encoder,
+                chunks,
+                ..
+            } = &mut **self;
+            let encode = |batch| for_all.encode_shared(batch).ok();
+            let deliver = |batch: &SharedBatch| {
+                chunks.extend(encoder.prefix(batch));
+                chunks.extend(batch.chunks.iter().cloned());
+            };
+            if !ready!(session.poll_at_tail(cx, form, encode, deliver)) {
                 return Poll::Ready(None);
             }
         }

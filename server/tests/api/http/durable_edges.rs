@@ -8,7 +8,7 @@ use reqwest::Version;
 use serde_json::json;
 
 use crate::http::durable::{CLOSE, FORK, JSON, get, offset, producer, send};
-use crate::http::support::{Api, Reply, TestNode};
+use crate::http::support::{Api, Reply, TestNode, events_through};
 
 const RECORD_BYTES_MAX: usize = (1 << 20) - 8;
 
@@ -172,5 +172,42 @@ async fn every_request_for_a_name_that_forks_hold_says_so() {
             reply.json()["message"].as_str().unwrap().contains("forks"),
             "{reply:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_follower_at_the_tail_gets_the_same_events_as_a_reader_that_comes_later() {
+    let api = Api::new().await;
+    let follow = async |name: &str, offset: &str| {
+        let url = url(&api, &format!("{name}?offset={offset}&live=sse"));
+        api.client.get(url).send().await.unwrap()
+    };
+    let next = async |response: &mut reqwest::Response| {
+        let text = events_through(response, "event: control").await;
+        // Each response has its own cursor.
+        let parts = text
+            .trim_start_matches(":\n\n")
+            .split(',')
+            .filter(|it| !it.contains("streamCursor"));
+        parts.collect::<String>()
+    };
+    for name in ["application/json", "text/plain", "image/png"] {
+        let (kind, post) = (("content-type", name), format!("POST {name}"));
+        let mut at = offset(send(&api, &format!("PUT {name}"), &[kind], "").await.expect(201));
+        let mut followers = [follow(name, &at).await, follow(name, &at).await];
+        for follower in &mut followers {
+            next(follower).await;
+        }
+        for (headers, body) in [
+            (&[kind][..], "1"),
+            (&[kind], " [2,\r\n{\n}]"),
+            (&[kind, CLOSE], "3"),
+        ] {
+            let end = offset(send(&api, &post, headers, body).await.expect(204));
+            let expected = next(&mut follow(name, &std::mem::replace(&mut at, end)).await).await;
+            for follower in &mut followers {
+                assert_eq!(next(follower).await, expected);
+            }
+        }
     }
 }

@@ -4,7 +4,7 @@ use futures::StreamExt;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::http::support::{Api, PATIENCE, Reply};
+use crate::http::support::{Api, PATIENCE, Reply, events_through};
 
 #[derive(Debug, Default, PartialEq)]
 struct Event {
@@ -262,5 +262,35 @@ async fn a_browser_that_started_at_the_tail_misses_nothing_if_it_returns_before_
         api.append("/streams/s/records", &[body]).await;
         let batch = read(&ping.id).await.into_iter().find(|it| it.name == "batch");
         assert_eq!(batch.unwrap().json()["records"][0]["body"], body);
+    }
+}
+
+#[tokio::test]
+async fn followers_share_records_but_keep_their_own_ids_and_formats() {
+    let api = Api::new().await;
+    let path = api.stream().await;
+    api.append(&path, &["a"]).await;
+    let mut followers = Vec::new();
+    for (api, start, format, body) in [
+        (&api, 0, "raw", "b"),
+        (&api.h2(), 1, "raw", "b"),
+        (&api, 1, "base64", "Yg=="),
+    ] {
+        let request = request(api, &format!("{path}?seq_num={start}")).header("s2-format", format);
+        let mut response = request.send().await.unwrap();
+        events_through(&mut response, "event: ping").await;
+        followers.push((response, start, body));
+    }
+    for seq_num in 1..4 {
+        api.append(&path, &["b"]).await;
+        for (response, start, body) in &mut followers {
+            let events = parse(&events_through(response, "event: batch").await);
+            let (batch, count) = (
+                events.iter().find(|it| it.name == "batch").unwrap(),
+                seq_num + 1 - *start,
+            );
+            assert_eq!(batch.id, format!("{seq_num},{count},{}", count * 9));
+            assert_eq!(batch.json()["records"][0]["body"], *body);
+        }
     }
 }

@@ -367,3 +367,13 @@ pub fn texts(records: &[proto::SequencedRecord]) -> Vec<String> {
         .map(|record| String::from_utf8_lossy(&record.body).into_owned())
         .collect()
 }
+
+/// Reads a response until it ends with a whole event that contains `text`.
+pub async fn events_through(response: &mut reqwest::Response, text: &str) -> String {
+    let mut events = String::new();
+    while !(events.contains(text) && events.ends_with("\n\n")) {
+        let chunk = tokio::time::timeout(PATIENCE, response.chunk()).await.unwrap();
+        events += std::str::from_utf8(&chunk.unwrap().expect("more events")).unwrap();
+    }
+    events
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::poll;
-use millrace_server_service::operations::types::ReadEvent;
+use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
 use millrace_server_service::operations::{Form, ReadSession};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -71,21 +71,17 @@ async fn a_slow_consumer_of_a_live_session_gets_what_is_there_and_then_the_end()
     }
 }
 
-/// Adds what comes next to what a follower is sent, and counts the batches that were written down for it. Heartbeats are
-/// left out.
+/// Adds what comes next to what a follower is sent, and counts the batches that were written down for it.
 fn pass_on(
     (session, out): &mut (ReadSession, VecDeque<Bytes>),
     written: &mut usize,
     cx: &mut Context<'_>,
 ) -> Poll<bool> {
-    let encode = |event| match event {
-        ReadEvent::Batch(batch) => {
-            *written += 1;
-            Ok(batch.parts)
-        }
-        _ => Ok(Vec::new()),
+    let encode = |batch: RecordBatch| {
+        *written += 1;
+        Some(batch.parts)
     };
-    session.poll_at_tail(cx, Form::S2s, encode, out)
+    session.poll_at_tail(cx, Form::S2s, encode, |batch| out.extend(batch.chunks.clone()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -322,8 +322,12 @@ pub(super) struct Content {
 
 impl Content {
     pub fn of(reader: &Reader) -> Self {
+        Self::new(reader.state.settings().content_type.is_json())
+    }
+
+    pub fn new(is_json: bool) -> Self {
         Self {
-            is_json: reader.state.settings().content_type.is_json(),
+            is_json,
             has_begun: false,
         }
     }

@@ -5,6 +5,8 @@
 //! event the response is aborted instead, because clients deliver half an event at a normal end.
 
 use std::io::Write;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::http::header;
@@ -13,13 +15,15 @@ use axum::response::Response;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use futures::FutureExt;
 use millrace_api::durable::Offset;
 use millrace_api::position::{SeqNum, Timestamp};
-use millrace_server_base::rpc::output::{Broken, Output, written_by};
+use millrace_server_base::rpc::output::{Broken, Output, Source, written_by};
 use millrace_server_service::access::Access;
+use millrace_server_service::auth::Ending;
+use millrace_server_service::operations::Form;
 use millrace_server_service::operations::durable::{Page, Reader};
-use serde::Serialize;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Sleep, sleep, timeout_at};
 
 use super::headers::{self, set};
 use super::read::{
@@ -32,18 +36,6 @@ use crate::web::{media, reply};
 
 /// The protocol asks for this, so that a CDN can join the readers of a stream again.
 const RESPONSE_LIFETIME: Duration = Duration::from_secs(60);
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Control {
-    stream_next_offset: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stream_cursor: Option<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    up_to_date: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    stream_closed: bool,
-}
 
 /// What an `EventSource` sends back when it reconnects to its first URL. It is also a valid offset.
 #[derive(Clone, Copy)]
@@ -84,7 +76,7 @@ impl EventId {
 struct Events {
     reader: Reader,
     cursor: u64,
-    is_base64: bool,
+    form: Form,
     /// The position after the last page, and whether that was up to date.
     told: Option<(SeqNum, bool)>,
     is_closed: bool,
@@ -136,16 +128,30 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
     } else {
         "no-cache"
     };
+    let form = if is_base64 {
+        Form::DurableBase64
+    } else if reader.state.settings().content_type.is_json() {
+        Form::DurableJson
+    } else {
+        Form::DurableText
+    };
     let mut events = Events {
         reader,
         cursor,
-        is_base64,
+        form,
         told: None,
         is_closed: false,
         unfinished: None,
     };
     let first = events.next(access).await?;
-    let body = written_by(|output| events.run(access.for_session(), first, output));
+    let follower = Box::new(Follower {
+        events,
+        access: access.for_session(),
+        ending: access.ending(),
+        lifetime: Box::pin(sleep(RESPONSE_LIFETIME)),
+        suffix: None,
+    });
+    let body = written_by(|output| follower.run(first, output));
     let mut response = reply::stream(media::EVENT_STREAM, body);
     set(&mut response, header::CACHE_CONTROL, caching);
     set(&mut response, header::VARY, headers::LAST_EVENT_ID);
@@ -155,29 +161,74 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
     Ok(revocable(access, response))
 }
 
-impl Events {
-    async fn run(mut self, access: Access, first: Bytes, output: Output) -> Result<(), Broken> {
-        let deadline = Instant::now() + RESPONSE_LIFETIME;
+/// A response after its first page.
+struct Follower {
+    events: Events,
+    access: Access,
+    ending: Ending,
+    lifetime: Pin<Box<Sleep>>,
+    /// The ID and the `control` event that follow the shared part of a `data` event.
+    suffix: Option<Bytes>,
+}
+
+impl Follower {
+    async fn run(mut self: Box<Self>, first: Bytes, output: Output) -> Result<(), Broken> {
         send(&output, first).await?;
-        while !self.is_closed {
-            let next = if self.unfinished.is_some() {
-                self.next(&access).await
-            } else if let Ok(next) = timeout_at(deadline, self.next(&access)).await {
-                next
-            } else {
+        while !self.events.is_closed {
+            if self.events.unfinished.is_none() {
+                self = output.write_from(self).await?;
+            }
+            // Boxed, so that the many followers at the tail have no room for it.
+            let Some(chunk) = Box::pin(self.next()).await else {
                 break;
             };
-            match next {
-                Ok(chunk) => send(&output, chunk).await?,
-                Err(failure) => {
-                    note_failure(&access, &failure);
-                    break;
-                }
-            }
+            send(&output, chunk).await?;
         }
-        self.unfinished.map_or(Ok(()), |_| Err(Broken))
+        self.events.unfinished.map_or(Ok(()), |_| Err(Broken))
     }
 
+    /// `None` ends the response.
+    async fn next(&mut self) -> Option<Bytes> {
+        let next = if self.events.unfinished.is_some() {
+            self.events.next(&self.access).await
+        } else {
+            timeout_at(self.lifetime.deadline(), self.events.next(&self.access))
+                .await
+                .ok()?
+        };
+        next.inspect_err(|failure| note_failure(&self.access, failure))
+            .ok()
+    }
+}
+
+impl Source for Box<Follower> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if self.suffix.is_some()
+            || self.ending.poll_unpin(cx).is_ready()
+            || self.lifetime.poll_unpin(cx).is_ready()
+        {
+            return Poll::Ready(self.suffix.take());
+        }
+        let (form, events) = (self.events.form, &mut self.events);
+        let encode = |page: &Page| {
+            let mut out = has_content(page).then(Vec::new)?;
+            write_data(&mut out, form, page);
+            out.shrink_to_fit();
+            Some(out.into())
+        };
+        let Some((shared, next)) = ready!(events.reader.poll_shared_page(cx, form, encode)) else {
+            return Poll::Ready(None);
+        };
+        events.told = Some((next, true));
+        let (mut suffix, id) = (Vec::with_capacity(224), events.id(next, false));
+        id.end_event(&mut suffix);
+        events.write_control(&mut suffix, id, true);
+        self.suffix = Some(suffix.into());
+        Poll::Ready(Some(shared))
+    }
+}
+
+impl Events {
     async fn next(&mut self, access: &Access) -> Result<Bytes, Failure> {
         let page = match self.unfinished {
             // A stopping node completes the event, because the npm client reconnects only after a normal end.
@@ -203,7 +254,7 @@ impl Events {
             self.id(event.next, false).end_event(&mut out);
             self.write_control(&mut out, self.id(event.next, false), false);
         }
-        if self.unfinished.is_some() || (self.is_base64 && has_content(page)) {
+        if self.unfinished.is_some() || (self.form == Form::DurableBase64 && has_content(page)) {
             if self.unfinished.is_none() {
                 out.extend_from_slice(b"event: data\n");
             }
@@ -213,8 +264,8 @@ impl Events {
             }
             self.id(page.next, false).end_event(&mut out);
         } else if has_content(page) {
-            let content = Content::of(&self.reader).render(page, true);
-            write_event(&mut out, "data", &content, self.id(page.next, false));
+            write_data(&mut out, self.form, page);
+            self.id(page.next, false).end_event(&mut out);
         }
         self.write_control(&mut out, self.id(page.next, page.is_closed), page.is_up_to_date);
         out
@@ -226,19 +277,30 @@ impl Events {
     }
 
     fn write_control(&self, out: &mut Vec<u8>, id: EventId, up_to_date: bool) {
-        let control = Control {
-            stream_next_offset: id.offset.to_string(),
-            stream_cursor: (!id.is_last).then(|| self.cursor.to_string()),
-            up_to_date,
-            stream_closed: id.is_last,
-        };
-        write_event(out, "control", &millrace_api::json::to_vec(&control), id);
+        out.extend_from_slice(b"event: control\n");
+        write!(out, r#"data:{{"streamNextOffset":"{}""#, id.offset).expect("a vector grows");
+        if !id.is_last {
+            write!(out, r#","streamCursor":"{}""#, self.cursor).expect("a vector grows");
+        }
+        if up_to_date {
+            out.extend_from_slice(br#","upToDate":true"#);
+        }
+        if id.is_last {
+            out.extend_from_slice(br#","streamClosed":true"#);
+        }
+        out.extend_from_slice(b"}\n");
+        id.end_event(out);
     }
 }
 
-/// Every line of the payload gets a field of its own, so that content cannot pose as an event.
-fn write_event(out: &mut Vec<u8>, name: &str, mut payload: &[u8], id: EventId) {
-    out.extend_from_slice(format!("event: {name}\n").as_bytes());
+/// Writes a page as a `data` event, up to its ID. Every line gets a field of its own, so that content cannot pose as an event.
+fn write_data(out: &mut Vec<u8>, form: Form, page: &Page) {
+    out.extend_from_slice(b"event: data\n");
+    let content = Content::new(form == Form::DurableJson).render(page, true);
+    if form == Form::DurableBase64 {
+        return write_base64(out, &content);
+    }
+    let mut payload = &content[..];
     loop {
         let len = payload.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
         let (line, rest) = payload.split_at(len.unwrap_or(payload.len()));
@@ -251,7 +313,7 @@ fn write_event(out: &mut Vec<u8>, name: &str, mut payload: &[u8], id: EventId) {
         out.extend_from_slice(line);
         out.push(b'\n');
         match rest {
-            [] => return id.end_event(out),
+            [] => return,
             [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => payload = rest,
         }
     }

@@ -1,6 +1,7 @@
 //! Reads: a session that yields pages without gaps. Where S2's readers would skip trimmed records, it fails.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use millrace_api::durable::Offset;
@@ -14,8 +15,8 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{DurableError, StreamState};
-use crate::operations::types::ReadEvent;
-use crate::operations::{Frontend, Lookup, ReadMemory, ReadSession, read_error};
+use crate::operations::types::{ReadEvent, RecordBatch};
+use crate::operations::{Form, Frontend, Lookup, ReadMemory, ReadSession, SharedBatch, read_error};
 
 pub(super) const TRIMMED: DurableError = DurableError::Gone("the records at this offset have been trimmed");
 
@@ -61,6 +62,16 @@ impl Page {
             .filter(|record| is_data(record))
             .map(|record| &record.body)
     }
+}
+
+fn decode(batch: RecordBatch) -> Result<Vec<SequencedRecord>, ServiceError> {
+    let mut decoded = ReadBatch::default();
+    for part in batch.parts {
+        decoded
+            .merge(part)
+            .map_err(|error| ServiceError::new(ErrorCode::Storage, error.to_string()))?;
+    }
+    Ok(decoded.records)
 }
 
 pub(super) fn is_data(record: &SequencedRecord) -> bool {
@@ -166,22 +177,16 @@ impl Reader {
 
     /// The next records, or an empty page at the end and every few seconds while none come. Cancel safe.
     pub async fn next_page(&mut self) -> Result<Page, DurableError> {
-        let mut decoded = ReadBatch::default();
+        let mut records = Vec::new();
         let mut is_confirmed = true;
         if self.stop.or(self.session.view().closed_at) != Some(self.next) {
             match self.session.next().await.transpose()? {
-                Some(ReadEvent::Batch(batch)) => {
-                    for part in batch.parts {
-                        decoded
-                            .merge(part)
-                            .map_err(|error| ServiceError::new(ErrorCode::Storage, error.to_string()))?;
-                    }
-                }
+                Some(ReadEvent::Batch(batch)) => records = decode(batch)?,
                 Some(ReadEvent::KeepAlive { .. }) => is_confirmed = false,
                 Some(ReadEvent::Heartbeat { .. }) | None => {}
             }
         }
-        let (mut records, view) = (decoded.records, self.session.view());
+        let view = self.session.view();
         let end = self.stop.unwrap_or(view.end());
         records.retain(|record| record.seq_num < end);
         if is_confirmed && records.first().map_or(end, |first| first.seq_num) > self.next {
@@ -195,6 +200,42 @@ impl Reader {
             timestamp: records.last().map_or(0, |last| last.timestamp),
             records,
         })
+    }
+
+    /// The next page as one follower's `encode` wrote it for all with this `form`, and the position after it. Such a page is
+    /// up to date and not closed. `None` leaves the next page to [`next_page`](Self::next_page).
+    pub fn poll_shared_page(
+        &mut self,
+        cx: &mut Context<'_>,
+        form: Form,
+        encode: impl Fn(&Page) -> Option<Bytes>,
+    ) -> Poll<Option<(Bytes, SeqNum)>> {
+        let start = self.next;
+        let is_behind = start < self.session.view().end();
+        if is_behind || self.stop.is_some() || !self.session.is_at_tail() || self.session.position() != start
+        {
+            return Poll::Ready(None);
+        }
+        let encode = |batch: RecordBatch| {
+            let tail = batch.tail?;
+            let records = decode(batch).ok()?;
+            // A trim leaves a gap, and a command may close the stream.
+            if records.first()?.seq_num != start || !records.iter().all(is_data) {
+                return None;
+            }
+            let page = Page {
+                records,
+                next: tail.seq_num,
+                is_up_to_date: true,
+                is_closed: false,
+                timestamp: tail.timestamp,
+            };
+            Some(vec![encode(&page)?])
+        };
+        let mut page = None;
+        let deliver = |batch: &SharedBatch| page = Some((batch.chunks[0].clone(), batch.last_seq_num + 1));
+        ready!(self.session.poll_at_tail(cx, form, encode, deliver));
+        Poll::Ready(page.inspect(|(_, next)| self.next = *next))
     }
 
     /// Describes everything from the start to where the stream ended when the read began, without the records.

@@ -5,19 +5,23 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use millrace_api::position::SeqNum;
 use millrace_api::read::ReadLimits;
-use millrace_server_base::error::ServiceError;
 use millrace_server_channel::message::{ReadReply, ReadView, Refusal};
 use tokio::time::Instant;
 
 use crate::operations::cut::{FirstRecord, Remaining, next_batch};
-use crate::operations::types::ReadEvent;
+use crate::operations::types::RecordBatch;
 
-/// The protocols that write an event in the same way for every session.
+/// The encodings of records that sessions can share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     S2s,
     S2sZstd,
     S2sGzip,
+    EventsRaw,
+    EventsBase64,
+    DurableJson,
+    DurableText,
+    DurableBase64,
     GrpcZstd,
     GrpcGzip,
     Grpc,
@@ -30,19 +34,25 @@ pub struct EncodedReply {
     seq_num: SeqNum,
     pub reply: Result<ReadReply, Refusal>,
     /// By [`Form`]; each is encoded when the first session asks for it.
-    written: [OnceLock<Option<Written>>; FORMS],
+    written: [OnceLock<Option<Box<Written>>>; FORMS],
 }
 
 /// Encoded records, for every session that waits at `seq_num` and has no limits.
 pub struct Written {
     /// At least one.
-    pub chunks: Vec<Bytes>,
-    pub batches: u64,
-    pub metered_bytes: usize,
+    pub batches: Vec<SharedBatch>,
     /// The number after that of the last record.
     pub end: SeqNum,
     pub view: ReadView,
     pub at: Instant,
+}
+
+/// One encoded batch.
+pub struct SharedBatch {
+    pub chunks: Vec<Bytes>,
+    pub count: usize,
+    pub metered_bytes: usize,
+    pub last_seq_num: SeqNum,
 }
 
 impl EncodedReply {
@@ -59,24 +69,19 @@ impl EncodedReply {
     pub fn written(
         &self,
         form: Form,
-        encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
+        encode: impl FnMut(RecordBatch) -> Option<Vec<Bytes>>,
     ) -> Option<&Written> {
         self.written[form as usize]
-            .get_or_init(|| self.write(encode))
-            .as_ref()
+            .get_or_init(|| self.write(encode).map(Box::new))
+            .as_deref()
     }
 
-    fn write(
-        &self,
-        mut encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
-    ) -> Option<Written> {
+    fn write(&self, mut encode: impl FnMut(RecordBatch) -> Option<Vec<Bytes>>) -> Option<Written> {
         let Ok(ReadReply::Frames { frames, view }) = &self.reply else {
             return None;
         };
         let mut written = Written {
-            chunks: Vec::new(),
-            batches: 0,
-            metered_bytes: 0,
+            batches: Vec::new(),
             end: self.seq_num.max(view.trim),
             view: *view,
             at: Instant::now(),
@@ -89,12 +94,14 @@ impl EncodedReply {
                 break;
             };
             written.end = batch.end_seq();
-            written.batches += 1;
-            written.metered_bytes += batch.metered_bytes;
-            let chunks = encode(ReadEvent::Batch(batch.up_to(Some(view.tail))));
-            written.chunks.extend(chunks.ok()?);
+            written.batches.push(SharedBatch {
+                count: batch.count,
+                metered_bytes: batch.metered_bytes,
+                last_seq_num: batch.last_seq_num,
+                chunks: encode(batch.up_to(Some(view.tail)))?,
+            });
         }
-        (!written.chunks.is_empty()).then_some(written)
+        (!written.batches.is_empty()).then_some(written)
     }
 }
 
@@ -124,15 +131,12 @@ mod tests {
         let answered = EncodedReply::new(7, Ok(ReadReply::Frames { frames, view: VIEW }));
         let mut events = Vec::new();
         for form in [Form::S2s, Form::Grpc, Form::S2s] {
-            let written = answered.written(form, |event| {
-                let ReadEvent::Batch(batch) = event else {
-                    panic!("{event:?}")
-                };
+            let written = answered.written(form, |batch| {
                 events.push((form, batch.count, batch.tail));
-                Ok(batch.parts)
+                Some(batch.parts)
             });
             let written = written.expect("there are records");
-            assert_eq!((written.chunks.len(), written.end), (3, 13));
+            assert_eq!((written.batches.len(), written.end), (2, 13));
         }
         // What lay between was trimmed: no event has a gap. The tail comes with the record before it.
         let both = [Form::S2s, Form::Grpc].into_iter();
@@ -142,7 +146,7 @@ mod tests {
 
     #[test]
     fn what_is_not_records_is_not_written() {
-        let error = |_| Err(ServiceError::draining());
+        let error = |_| None;
         for reply in [Ok(ReadReply::AtTail { view: VIEW }), Err(Refusal::Stopped)] {
             assert!(EncodedReply::new(7, reply).written(Form::S2s, error).is_none());
         }

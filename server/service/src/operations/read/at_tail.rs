@@ -3,18 +3,15 @@
 //! One that wants all that comes, for ever, is there like every other: it is sent what was written down for all. Readers
 //! of encrypted streams get it each for themselves, because each has a key of its own; so do those whose reads are limited.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use millrace_api::error::ErrorCode;
 use millrace_api::read::Seek;
-use millrace_server_base::error::ServiceError;
 
 use super::{Extent, FirstRecord, Phase, ReadSession, Source};
-use crate::operations::fan_out::encoded::Form;
-use crate::operations::types::ReadEvent;
+use crate::operations::fan_out::encoded::{Form, SharedBatch};
+use crate::operations::types::RecordBatch;
 
 impl ReadSession {
     /// Whether the session waits with all others for the next record.
@@ -31,14 +28,14 @@ impl ReadSession {
             && !self.uses_memory()
     }
 
-    /// Adds the next records for a session [at the tail](Self::is_at_tail) to `out`, in the form that `encode` gives it.
-    /// `false` where there is more to do than to pass it on, which [`next`](Self::next) does.
+    /// Passes the next records of a session [at the tail](Self::is_at_tail) to `deliver`. One session's `encode` serves all
+    /// with the same `form`. Returns `false` if it declines, or if there is other work for [`next`](Self::next).
     pub fn poll_at_tail(
         &mut self,
         cx: &mut Context<'_>,
         form: Form,
-        mut encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
-        out: &mut VecDeque<Bytes>,
+        mut encode: impl FnMut(RecordBatch) -> Option<Vec<Bytes>>,
+        mut deliver: impl FnMut(&SharedBatch),
     ) -> Poll<bool> {
         let (Seek::SeqNum(seq_num), None) = (self.seek, self.read_limits()) else {
             return Poll::Ready(false);
@@ -53,16 +50,10 @@ impl ReadSession {
         if let Poll::Ready(answered) = asked.poll_answered(cx) {
             self.source = Source::Unknown;
             let frontend = &self.frontend;
-            let encode = |event: ReadEvent| -> Result<Vec<Bytes>, ServiceError> {
-                let mut chunks = encode(event)?;
-                if frontend.hold_for_followers(&mut chunks) {
-                    return Ok(chunks);
-                }
-                // No client sees it: each session then reads by itself, within its own share.
-                Err(ServiceError::new(
-                    ErrorCode::HotServer,
-                    "no memory for a shared reply",
-                ))
+            // Without memory for a shared reply, each session reads by itself, within its own share.
+            let encode = |batch| {
+                let mut chunks = encode(batch)?;
+                frontend.hold_for_followers(&mut chunks).then_some(chunks)
             };
             let written = answered
                 .as_ref()
@@ -70,8 +61,10 @@ impl ReadSession {
             let Some(written) = written else {
                 return Poll::Ready(false);
             };
-            out.extend(written.chunks.iter().cloned());
-            self.meter.add(written.at, written.batches, written.metered_bytes);
+            for batch in &written.batches {
+                deliver(batch);
+                self.meter.add(written.at, 1, batch.metered_bytes);
+            }
             self.look_at(written.view);
             self.wanted = FirstRecord::at(written.end);
             self.seek = Seek::SeqNum(written.end);
