@@ -136,14 +136,18 @@ impl AppendBatch {
 
     /// The same for an input whose records are written in this form.
     pub fn decode_as(form: Form, input: Bytes) -> Result<Self, AppendError> {
-        match Parser::parse(&input, form, Limits::S2)? {
-            Parsed::Canonical(batch) => batch.finish(input, None),
-            Parsed::Rewrite => {
-                let decoded =
-                    proto::AppendInput::decode(input).map_err(|e| AppendError::BadProto(e.to_string()))?;
-                Self::encode(form, &decoded)
-            }
-        }
+        /// More than the conditions of an input take.
+        const PADDING_MAX: usize = 128;
+        let input = match Parser::parse(&input, form, Limits::S2)? {
+            Parsed::Canonical(parser) => match parser.finish(input, None)? {
+                // Unknown or repeated fields would stay in memory that no budget counts.
+                padded if padded.input.len() > padded.encoded_len_max() + PADDING_MAX => padded.input,
+                batch => return Ok(batch),
+            },
+            Parsed::Rewrite => input,
+        };
+        let decoded = proto::AppendInput::decode(input).map_err(|e| AppendError::BadProto(e.to_string()))?;
+        Self::encode(form, &decoded)
     }
 
     /// The same for an append of the Durable Streams protocol, whose input a node has encoded.

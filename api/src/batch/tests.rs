@@ -150,6 +150,14 @@ fn unknown_fields_may_nest_as_deep_as_the_generated_decoder_allows() {
     }
 }
 
+#[test]
+fn padding_in_unknown_fields_is_not_kept() {
+    let plain = input(vec![record(&[], "body")]).encode_to_vec();
+    let mut padded = plain.clone();
+    prost::encoding::bytes::encode(9, &vec![0; 1 << 20], &mut padded);
+    assert!(*AppendBatch::decode(padded.into()).unwrap().input() == plain);
+}
+
 /// These bytes are stored: an encoder that writes others breaks every store that exists.
 #[test]
 fn encoded_record_has_the_bytes_of_the_first_format() {
