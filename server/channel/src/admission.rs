@@ -65,6 +65,28 @@ pub struct Holder {
     pub owner: Option<NodeId>,
 }
 
+/// The memory that one or several batches take until they are acknowledged.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cost(usize);
+
+impl From<&AppendBatch> for Cost {
+    fn from(batch: &AppendBatch) -> Self {
+        Self(batch.encoded_len_max() + BATCH_OVERHEAD_BYTES)
+    }
+}
+
+impl Cost {
+    #[must_use]
+    pub fn plus(self, batch: &AppendBatch) -> Self {
+        Self(self.0 + Self::from(batch).0)
+    }
+
+    /// Whether so much may share one permit. Larger groups would save little, and lengthen a stream's turn.
+    pub fn fits_a_group(self) -> bool {
+        self.0 <= 32 * 1024
+    }
+}
+
 /// The bytes that one node admits, and who has them.
 pub struct Budget {
     bytes: usize,
@@ -143,19 +165,20 @@ impl Admission {
         }
     }
 
-    /// Waits until the batch fits. If that takes too long, refuses it with nothing applied.
-    pub async fn permit(&self, holder: Holder, batch: &AppendBatch) -> Result<Permit, ServiceError> {
-        match self.at_once(holder, batch) {
+    /// Waits until the batch or group fits. If that takes too long, refuses it with nothing applied.
+    pub async fn permit(&self, holder: Holder, cost: impl Into<Cost>) -> Result<Permit, ServiceError> {
+        let cost = cost.into();
+        match self.at_once(holder, cost) {
             Some(permit) => Ok(permit),
             // Boxed, since it is rare and would make every append's future larger.
-            None => Box::pin(self.in_turn(holder, self.room.size(batch))).await,
+            None => Box::pin(self.in_turn(holder, self.room.size(cost))).await,
         }
     }
 
-    /// A permit, if there is room for the batch and nothing of its stream waits.
-    pub fn at_once(&self, holder: Holder, batch: &AppendBatch) -> Option<Permit> {
+    /// A permit, if there is room and nothing of the stream waits.
+    pub fn at_once(&self, holder: Holder, cost: impl Into<Cost>) -> Option<Permit> {
         let room = self.room_of(holder);
-        let bytes = room.size(batch);
+        let bytes = room.size(cost);
         let taken = room.shares.lock().take(holder, bytes);
         taken.then(|| room.permit(holder, bytes))
     }
@@ -210,8 +233,8 @@ impl Budget {
         self.shares.lock().free
     }
 
-    fn size(&self, batch: &AppendBatch) -> usize {
-        (batch.encoded_len_max() + BATCH_OVERHEAD_BYTES).min(self.bytes)
+    fn size(&self, cost: impl Into<Cost>) -> usize {
+        cost.into().0.min(self.bytes)
     }
 
     fn permit(self: &Arc<Self>, holder: Holder, bytes: usize) -> Permit {
@@ -408,10 +431,42 @@ impl Share {
     }
 }
 
+impl Permit {
+    /// Takes one batch's part out of the permit of its group.
+    pub fn split_off(&mut self, batch: &AppendBatch) -> Self {
+        let bytes = self.room.size(batch).min(self.bytes);
+        self.bytes -= bytes;
+        self.room.permit(self.holder, bytes)
+    }
+
+    /// Empties permits of the same room under one lock. Any others keep their bytes until they are dropped.
+    pub(crate) fn release_together<'a>(permits: impl Iterator<Item = &'a mut Self>) {
+        let mut permits = permits.peekable();
+        let Some(room) = permits.peek().map(|first| first.room.clone()) else {
+            return;
+        };
+        let mut permits = permits
+            .filter(|it| it.bytes > 0 && Arc::ptr_eq(&it.room, &room))
+            .peekable();
+        room.change(|shares| {
+            // While others wait, each permit that is dropped serves some of them.
+            while let Some(first) = permits.next_if(|_| shares.turns.is_empty()) {
+                let mut bytes = std::mem::take(&mut first.bytes);
+                while let Some(next) = permits.next_if(|next| next.holder == first.holder) {
+                    bytes += std::mem::take(&mut next.bytes);
+                }
+                shares.give_back(first.holder, bytes);
+            }
+        });
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.room
-            .change(|shares| shares.give_back(self.holder, self.bytes));
+        if self.bytes > 0 {
+            self.room
+                .change(|shares| shares.give_back(self.holder, self.bytes));
+        }
     }
 }
 
@@ -777,5 +832,28 @@ mod tests {
                 (64 * KIB, 0, 0)
             );
         }
+    }
+
+    #[tokio::test]
+    async fn the_parts_of_a_group_come_back_once_and_serve_those_that_wait() {
+        let (all, other, one) = (room(64), room(64), batch(8 * KIB));
+        let mut group = all
+            .at_once(holder(1), Cost::from(&one).plus(&one).plus(&one))
+            .unwrap();
+        let mut permits: Vec<_> = (0..3).map(|_| group.split_off(&one)).collect();
+        drop(group);
+        permits.push(other.at_once(holder(1), &one).unwrap());
+        permits.push(all.at_once(holder(2), &one).unwrap());
+        assert_eq!(all.room().free(), 32 * KIB);
+        Permit::release_together(permits[1..].iter_mut());
+        assert_eq!((all.room().free(), other.room().free()), (56 * KIB, 56 * KIB));
+
+        let mut waiting = Box::pin(all.permit(holder(3), Cost(64 * KIB)));
+        assert!((&mut waiting).now_or_never().is_none());
+        Permit::release_together(permits.iter_mut());
+        drop(permits);
+        drop(waiting.now_or_never().unwrap().unwrap());
+        assert_eq!((all.room().free(), other.room().free()), (64 * KIB, 64 * KIB));
+        assert!(all.room().shares.lock().streams.is_empty());
     }
 }

@@ -32,6 +32,7 @@ pub mod flusher;
 pub mod flushing;
 pub mod gate;
 pub mod gc;
+mod grouping;
 pub mod handle;
 pub mod index;
 pub mod lease;

@@ -80,7 +80,7 @@ pub struct Held {
     pub answer: HeldAnswer,
     pub span: Option<Box<Span>>,
     /// Accounts for the batch's memory until the answer leaves.
-    _permit: Permit,
+    pub permit: Permit,
 }
 
 pub enum HeldAnswer {
@@ -105,7 +105,7 @@ impl Held {
             reply,
             answer,
             span,
-            _permit: permit,
+            permit,
         }
     }
 

@@ -39,6 +39,7 @@ use super::brought::Brought;
 use super::deleted::{self, Deleted};
 use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
+use super::grouping::Grouping;
 use super::legacy::moving::{Decided, Moving};
 use super::message::{Append, Refusal, Request};
 use super::resting::Resting;
@@ -214,6 +215,7 @@ impl ChannelTask {
     /// Serves until it is told to stop, or cannot go on. Never returns with an answer owed.
     pub async fn run(mut self) -> Ended {
         let mut batch = Vec::with_capacity(REQUESTS_PER_TURN);
+        let mut grouping = Grouping::default();
         let idle_looks = looks_every(self.idle_timeout);
         let mut idle_at = Instant::now() + idle_looks;
         let mut channels = self.meta.channels_changed();
@@ -235,9 +237,15 @@ impl ChannelTask {
             let event = self
                 .next_event(&mut batch, alarm.as_mut(), &mut stopped, &mut channels)
                 .await;
+            if matches!(event, Event::Requests) && batch.len() < REQUESTS_PER_TURN {
+                grouping.gather().await;
+                let more = std::iter::from_fn(|| self.requests.try_recv().ok());
+                batch.extend(more.take(REQUESTS_PER_TURN - batch.len()));
+            }
             now = Instant::now();
             match event {
                 Event::Requests => {
+                    grouping.served(batch.len(), now);
                     // Once for all of them.
                     let now_ms = self.clock.records_ms();
                     for request in batch.drain(..) {

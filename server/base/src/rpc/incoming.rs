@@ -83,7 +83,7 @@ impl<M: Message + Default> Incoming<M> {
     }
 
     /// The next message of what was received, if it is complete.
-    fn decode(&mut self) -> Result<Option<M>, ServiceError> {
+    pub fn decode(&mut self) -> Result<Option<M>, ServiceError> {
         let len = |head: &_| checked_len(head, self.len_max);
         let Some(mut message) = self.assembler.take(&mut self.received, len)? else {
             return Ok(None);

@@ -55,7 +55,8 @@ where
         }
     }
 
-    fn decode(&mut self) -> Result<Option<M>, Malformed> {
+    /// The next message, if all of it has arrived.
+    pub fn decode(&mut self) -> Result<Option<M>, Malformed> {
         let Some(head) = self.received.peek() else {
             return Ok(None);
         };

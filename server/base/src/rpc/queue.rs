@@ -74,14 +74,26 @@ impl<T> Sender<T> {
 }
 
 impl<T> SendPermit<'_, T> {
-    /// Sends an item, even if the receiver has gone away since.
-    pub fn send(self, item: T) {
+    /// How many items there is room for: at least one.
+    pub fn capacity(&self) -> usize {
+        let queue = locked(&self.0.0);
+        queue.items_max - queue.items.len()
+    }
+
+    /// Sends some of the items that there is room for.
+    pub fn send_all(&self, items: impl ExactSizeIterator<Item = T>) {
         let mut queue = locked(&self.0.0);
+        debug_assert!(queue.items.len() + items.len() <= queue.items_max);
         if queue.items.capacity() == 0 {
             // Most sessions have one item at a time.
-            queue.items.reserve_exact(1);
+            queue.items.reserve_exact(items.len());
         }
-        queue.items.push_back(item);
+        queue.items.extend(items);
+    }
+
+    /// Sends an item, even if the receiver has gone away since.
+    pub fn send(self, item: T) {
+        self.send_all(std::iter::once(item));
     }
 }
 

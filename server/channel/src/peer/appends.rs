@@ -4,7 +4,6 @@
 //! An append that waits holds up those of its own stream, whose order counts, and nothing else: neither other streams nor
 //! acknowledgements.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -13,6 +12,7 @@ use futures::future::Either;
 use millrace_api::batch::AppendBatch;
 use millrace_api::id::StreamId;
 use millrace_server_base::traces::Trace;
+use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -26,7 +26,7 @@ const LINES_MIN: usize = 64;
 pub struct Appends {
     admission: Admission,
     /// By stream: resolves when the last append that had to wait has gone on.
-    lines: HashMap<StreamId, oneshot::Receiver<()>>,
+    lines: FxHashMap<StreamId, oneshot::Receiver<()>>,
     /// Lines, when finished ones were removed last.
     lines_kept: usize,
     waiting: Arc<AtomicUsize>,
@@ -42,7 +42,7 @@ impl Appends {
     pub fn new(admission: Admission) -> Self {
         Self {
             admission,
-            lines: HashMap::new(),
+            lines: FxHashMap::default(),
             lines_kept: 0,
             waiting: Arc::default(),
         }
@@ -84,7 +84,8 @@ impl Appends {
         self.keep(stream, last);
         let waits = Waits::new(&self.waiting, batch.input().len());
         let admission = self.admission.clone();
-        Either::Right(async move {
+        // Boxed, since it is rare and would make the future of every append larger.
+        Either::Right(Box::pin(async move {
             if let Some(before) = before {
                 // An error: it went away, which is as good.
                 let _ = before.await;
@@ -95,7 +96,7 @@ impl Appends {
             let pending = place.append(stream, batch, source, permit, trace);
             drop((gone_on, waits));
             Some(pending)
-        })
+        }))
     }
 
     /// The last append of the stream's line, if it still waits.

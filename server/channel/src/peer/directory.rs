@@ -73,9 +73,10 @@ impl Peers {
                 let (sender, outgoing) = mpsc::channel(QUEUED_MAX);
                 let (dialer, stop) = (self.dialer(node), self.shared.stop.clone());
                 millrace_relay::spawn(async move {
+                    let stopped = std::pin::pin!(stop.cancelled());
                     tokio::select! {
                         () = link::run(dialer, outgoing) => {}
-                        () = stop.cancelled() => {}
+                        () = millrace_relay::rare(stopped) => {}
                     }
                 });
                 sender
@@ -113,6 +114,10 @@ impl Peers {
     /// The address that the metadata have of a node.
     pub fn peer(&self, node: NodeId) -> Result<Peer, tonic::Status> {
         self.dialer(node).peer()
+    }
+
+    pub fn meta(&self) -> &Meta {
+        &self.shared.meta
     }
 
     /// A connection for one caller. It connects when it is used.

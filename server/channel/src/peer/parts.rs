@@ -10,7 +10,9 @@ use std::task::{Context, Poll, ready};
 use bytes::{Bytes, BytesMut};
 use http_body::Frame;
 use millrace_server_base::rpc::chunks::join_small;
-use millrace_server_base::rpc::framing::{HEAD_LEN, field_len, framed, put_field_head, put_head};
+use millrace_server_base::rpc::framing::{
+    HEAD_LEN, field_len, framed, put_field_head, put_head, put_message,
+};
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -55,6 +57,37 @@ impl http_body::Body for Outbox {
                 None => return Poll::Ready(None),
             }
         }
+    }
+}
+
+/// Framed requests that leave together.
+#[derive(Default)]
+pub struct Requests {
+    parts: Vec<Bytes>,
+    /// Small requests, after `parts`.
+    joined: BytesMut,
+}
+
+impl Requests {
+    pub fn push(&mut self, request: pb::LinkRequest) {
+        const COPIED_BELOW: usize = 4096;
+        if matches!(&request.request, Some(link_request::Request::Append(it)) if it.input.len() >= COPIED_BELOW)
+        {
+            self.parts.push(self.joined.split().freeze());
+            self.parts.extend(request_parts(request));
+        } else {
+            put_message(&request, &mut self.joined);
+        }
+    }
+
+    /// In bytes.
+    pub fn size(&self) -> usize {
+        self.parts.iter().map(Bytes::len).sum::<usize>() + self.joined.len()
+    }
+
+    pub fn into_parts(mut self) -> Vec<Bytes> {
+        self.parts.push(self.joined.freeze());
+        self.parts
     }
 }
 

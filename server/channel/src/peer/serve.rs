@@ -127,9 +127,6 @@ async fn unknown() -> Refused {
     Status::unimplemented("unknown inter-node method").into()
 }
 
-/// An answer on its way, with the number of its request.
-type ReplyFuture = Pin<Box<dyn Future<Output = pb::LinkReply> + Send>>;
-
 /// One link from another node.
 struct Link {
     meta: Meta,
@@ -145,7 +142,7 @@ impl Link {
         mut requests: Messages<Body, pb::LinkRequest>,
         output: Output,
     ) -> Result<(), Broken> {
-        let mut answering = FuturesUnordered::<ReplyFuture>::new();
+        let mut answering = FuturesUnordered::new();
         let mut open = true;
         while open || !answering.is_empty() {
             tokio::select! {
@@ -158,16 +155,17 @@ impl Link {
                     answers.send().await?;
                 }
                 request = requests.next(), if open && answering.len() < ANSWERING_MAX && self.appends.may_come() => match request {
-                    Ok(Some(request)) => {
+                    Ok(mut next @ Some(_)) => while let Some(request) = next.take() {
                         let id = request.id;
                         let answer = self.take(request).await.unwrap_or_else(|malformed| {
                             let refused = Refusal::Invalid(malformed.to_string());
                             now(codec::refusal_reply(refused, 0))
                         });
-                        answering.push(Box::pin(async move {
-                            pb::LinkReply { id, reply: Some(answer.await) }
-                        }));
-                    }
+                        answering.push(answer.map(move |reply| pb::LinkReply { id, reply: Some(reply) }));
+                        if answering.len() < ANSWERING_MAX && self.appends.may_come() {
+                            next = requests.decode().map_err(|_| Broken)?;
+                        }
+                    },
                     Ok(None) => open = false,
                     // Nobody is left to be answered.
                     Err(_) => return Err(Broken),

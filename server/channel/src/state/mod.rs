@@ -42,6 +42,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::speculation::Undecided;
+use super::admission::Permit;
 use super::flush::{FlushStart, Unflushed};
 use super::gate::Backlog;
 use super::legacy::brought;
@@ -488,7 +489,7 @@ impl ChannelState {
     }
 
     /// Makes the records of a durable chunk visible, and lets go of the answers that waited for it.
-    fn acknowledge(&mut self, chunk: InFlight, now: Instant) {
+    fn acknowledge(&mut self, mut chunk: InFlight, now: Instant) {
         let position = LogPosition {
             epoch: self.epoch,
             slot: chunk.slot,
@@ -533,6 +534,7 @@ impl ChannelState {
             slot: ChunkSeq(position.slot.0 + 1),
             ..position
         });
+        Permit::release_together(chunk.held.iter_mut().map(|held| &mut held.permit));
         for held in chunk.held {
             self.release(held);
         }

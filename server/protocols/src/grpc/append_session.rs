@@ -16,8 +16,8 @@ use millrace_api::error::ErrorCode;
 use millrace_api::grpc::append_session_request::Message as Request;
 use millrace_api::grpc::append_session_response::Message as Reply;
 use millrace_api::grpc::{
-    self, AppendSessionAck, AppendSessionInput, AppendSessionOpened, AppendSessionRequest,
-    AppendSessionResponse, OpenAppendSession,
+    self, AppendSessionAck, AppendSessionOpened, AppendSessionRequest, AppendSessionResponse,
+    OpenAppendSession,
 };
 use millrace_api::id::{StreamId, WriterId};
 use millrace_server_base::error::ServiceError;
@@ -27,7 +27,7 @@ use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::reply;
 use millrace_server_channel::message::AppendAck;
 use millrace_server_service::access::Access;
-use millrace_server_service::operations::{AppendSession, PendingAck, SESSION_WINDOW, Writer};
+use millrace_server_service::operations::{SESSION_WINDOW, SessionInput, Writer};
 use millrace_server_service::session::append::{self, Protocol};
 use tonic::Status;
 
@@ -83,39 +83,29 @@ struct Inputs {
     writer: Writer,
 }
 
+impl Inputs {
+    fn input(&self, request: AppendSessionRequest) -> Result<SessionInput, Status> {
+        let Some(Request::Input(input)) = request.message else {
+            return Err(status(&ServiceError::invalid(
+                "every message of an append session after the first must be an input",
+            )));
+        };
+        Ok(SessionInput {
+            batch: decode(input.input)?,
+            number: Some(self.writer.input(input.number, input.acked_through)),
+        })
+    }
+}
+
 impl Protocol for Inputs {
-    type Input = AppendSessionInput;
-    /// The number of the input.
-    type Note = u64;
     type Failure = Status;
 
-    async fn next(&mut self) -> Result<Option<AppendSessionInput>, Status> {
-        match self.requests.next().await? {
-            None => Ok(None),
-            Some(AppendSessionRequest {
-                message: Some(Request::Input(input)),
-            }) => Ok(Some(input)),
-            Some(_) => Err(status(&ServiceError::invalid(
-                "every message of an append session after the first must be an input",
-            ))),
-        }
+    async fn next(&mut self) -> Result<Option<SessionInput>, Status> {
+        self.requests.next().await?.map(|it| self.input(it)).transpose()
     }
 
-    async fn submit(
-        &mut self,
-        session: &AppendSession,
-        input: AppendSessionInput,
-    ) -> Result<(u64, PendingAck), ServiceError> {
-        let AppendSessionInput {
-            number,
-            acked_through,
-            input,
-        } = input;
-        let batch = decode(input)?;
-        let pending = session
-            .submit_numbered(&self.writer, batch, number, acked_through)
-            .await?;
-        Ok((number, pending))
+    fn next_received(&mut self) -> Result<Option<SessionInput>, Status> {
+        self.requests.decode()?.map(|it| self.input(it)).transpose()
     }
 
     fn put_ack(number: u64, ack: &AppendAck, out: &mut BytesMut) {

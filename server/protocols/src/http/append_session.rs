@@ -2,7 +2,6 @@
 //! frame. A client that ends its side properly gets none.
 
 use bytes::{Bytes, BytesMut};
-use futures::TryFutureExt;
 use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::s2s::{Frame, FrameDecoder};
@@ -10,7 +9,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output};
 use millrace_server_channel::message::AppendAck;
 use millrace_server_service::access::Access;
-use millrace_server_service::operations::{AppendSession, PendingAck};
+use millrace_server_service::operations::{AppendSession, SessionInput};
 use millrace_server_service::session::append::{self, Protocol};
 use millrace_server_service::traffic::Code;
 
@@ -70,20 +69,13 @@ impl Inputs {
 }
 
 impl Protocol for Inputs {
-    type Input = AppendBatch;
-    type Note = ();
     type Failure = Failure;
 
     /// The client may end its side only after a whole frame.
-    async fn next(&mut self) -> Result<Option<AppendBatch>, Failure> {
+    async fn next(&mut self) -> Result<Option<SessionInput>, Failure> {
         loop {
-            match self.decoder.decode(&mut self.received) {
-                Ok(Some(Frame::Message(message))) => return decode(message).map(Some),
-                Ok(Some(Frame::Terminal { .. })) => {
-                    return Err(bad_frame("a client must not send terminal frames"));
-                }
-                Ok(None) => {}
-                Err(error) => return Err(bad_frame(error.to_string())),
+            if let Some(input) = self.next_received()? {
+                return Ok(Some(input));
             }
             match self.frames.next().await {
                 Ok(None) => {
@@ -99,15 +91,18 @@ impl Protocol for Inputs {
         }
     }
 
-    fn submit(
-        &mut self,
-        session: &AppendSession,
-        batch: AppendBatch,
-    ) -> impl Future<Output = Result<((), PendingAck), ServiceError>> + Send {
-        session.submit(batch).map_ok(|pending| ((), pending))
+    fn next_received(&mut self) -> Result<Option<SessionInput>, Failure> {
+        match self.decoder.decode(&mut self.received) {
+            Ok(Some(Frame::Message(message))) => {
+                decode(message).map(|batch| Some(SessionInput { batch, number: None }))
+            }
+            Ok(Some(Frame::Terminal { .. })) => Err(bad_frame("a client must not send terminal frames")),
+            Ok(None) => Ok(None),
+            Err(error) => Err(bad_frame(error.to_string())),
+        }
     }
 
-    fn put_ack((): (), ack: &AppendAck, out: &mut BytesMut) {
+    fn put_ack(_number: u64, ack: &AppendAck, out: &mut BytesMut) {
         put_ack(ack, out);
     }
 }

@@ -42,6 +42,7 @@ pub mod watches;
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use millrace_api::access::Operation;
@@ -50,7 +51,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, LocationName, StreamName};
 use millrace_metadata::command::Proposal;
 use millrace_metadata::refused::Refused;
-use millrace_metadata::version::Feature;
+use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
@@ -85,7 +86,7 @@ pub use self::fan_out::encoded::{Form, SharedBatch};
 pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
 pub(crate) use self::resolve::{Intent, Lookup};
-pub use self::session::{AppendSession, PendingAck, Writer};
+pub use self::session::{AppendSession, PendingAck, SessionInput, Writer};
 pub use millrace_server_channel::writers::SESSION_WINDOW;
 
 /// What a frontend is made with.
@@ -120,6 +121,8 @@ pub struct Frontend {
     /// Shared reads at the tails of streams.
     followed: TailFanOut,
     admission: Admission,
+    /// The cluster version is at least this, since it never decreases.
+    seen_version: AtomicU32,
     deadline_locks: Mutex<expiry::DeadlineLocks>,
     pub deletions: Deletions,
     pub watch_stats: watches::WatchStats,
@@ -138,6 +141,7 @@ impl Deref for Frontend {
 impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
         Self {
+            seen_version: AtomicU32::new(0),
             deadline_locks: Default::default(),
             watch_stats: Default::default(),
             deletions: Deletions::default(),
@@ -209,8 +213,11 @@ impl Frontend {
 
     /// Whether the cluster's version has the feature.
     async fn has_feature(&self, feature: Feature) -> Result<bool, ServiceError> {
-        let version = || self.meta.version().map_err(|error| read_error(&error));
-        if version()?.has(feature) {
+        let version = || {
+            let read = self.meta.version().map_err(|error| read_error(&error));
+            read.inspect(|version| self.seen_version.store(version.0, Ordering::Relaxed))
+        };
+        if Version(self.seen_version.load(Ordering::Relaxed)).has(feature) || version()?.has(feature) {
             return Ok(true);
         }
         // It may have been raised a moment ago.

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! - Each input gets one acknowledgement, in the order of the inputs.
+//! - Inputs that arrive together are submitted as a group, with one lock, one permit and one reading of the clock.
 //! - The first failure ends the session, after all earlier acknowledgements. Nothing that came later is applied.
 //! - After the client has ended its side, the remaining acknowledgements are delivered, and the session ends.
 //! - A node that stops takes no further input, delivers the remaining acknowledgements, and reports `server_draining`. The
@@ -22,12 +23,13 @@ use futures::{FutureExt, poll};
 use millrace_relay::rare;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output};
-use millrace_server_base::rpc::queue::{Receiver, Sender, queue};
+use millrace_server_base::rpc::queue::{Receiver, SendPermit, Sender, queue};
+use millrace_server_channel::admission::Cost;
 use millrace_server_channel::message::AppendAck;
 use tokio::time::Instant;
 
 use crate::access::Access;
-use crate::operations::{AppendSession, PendingAck, SESSION_WINDOW};
+use crate::operations::{AppendSession, PendingAck, SESSION_WINDOW, SessionInput};
 use crate::traffic::Appends;
 
 /// Acknowledgements that are ready together leave in one piece of up to this many bytes.
@@ -35,29 +37,22 @@ const ACK_CHUNK_BYTES: usize = 16 * 1024;
 
 /// How a protocol carries an append session.
 pub trait Protocol: Send {
-    type Input: Send;
-    /// The part of an input that its acknowledgement repeats.
-    type Note: Send;
     /// Why a session ended early.
     type Failure: From<ServiceError> + Send;
 
     /// The next input; `None` when the client has ended its side. Cancel safe.
-    fn next(&mut self) -> impl Future<Output = Result<Option<Self::Input>, Self::Failure>> + Send;
+    fn next(&mut self) -> impl Future<Output = Result<Option<SessionInput>, Self::Failure>> + Send;
 
-    /// Hands an input to the session.
-    fn submit(
-        &mut self,
-        session: &AppendSession,
-        input: Self::Input,
-    ) -> impl Future<Output = Result<(Self::Note, PendingAck), ServiceError>> + Send;
+    /// The next input, if it has arrived together with the last one. Its bytes count for the client until the next `next`.
+    fn next_received(&mut self) -> Result<Option<SessionInput>, Self::Failure>;
 
-    /// Appends an encoded acknowledgement to `out`.
-    fn put_ack(note: Self::Note, ack: &AppendAck, out: &mut BytesMut);
+    /// Appends the encoded acknowledgement of the input with this number to `out`.
+    fn put_ack(number: u64, ack: &AppendAck, out: &mut BytesMut);
 }
 
 /// What the input side passes to the output side, in order.
 enum Owed<P: Protocol> {
-    Ack(P::Note, PendingAck),
+    Ack(PendingAck),
     /// The last item.
     Failed(P::Failure),
 }
@@ -103,12 +98,49 @@ async fn take_inputs<P: Protocol>(
         let submitted = match next_input(&mut ended, protocol).await {
             Ok(None) => return,
             // Boxed, so that the many sessions that wait for an input have no room for it.
-            Ok(Some(input)) => Box::pin(protocol.submit(session, input)),
+            Ok(Some(first)) => Box::pin(submit_received(
+                frontend, session, protocol, first, &room, &mut ended,
+            )),
             Err(failure) => return room.send(Owed::Failed(failure)),
         };
-        match submitted.await {
-            Ok((note, pending)) => room.send(Owed::Ack(note, pending)),
-            Err(error) => return room.send(Owed::Failed(frontend.redact_error(error).into())),
+        if let Err(failure) = submitted.await {
+            return room.send(Owed::Failed(failure));
+        }
+    }
+}
+
+/// Submits `first` and the inputs that have arrived with it. A failure comes after the inputs before it.
+async fn submit_received<P: Protocol>(
+    frontend: &Access,
+    session: &AppendSession,
+    protocol: &mut P,
+    first: SessionInput,
+    room: &SendPermit<'_, Owed<P>>,
+    ended: &mut (impl Future<Output = ServiceError> + Unpin),
+) -> Result<(), P::Failure> {
+    let (mut cost, capacity) = (Cost::from(&first.batch), room.capacity());
+    let (mut inputs, mut decoded) = (vec![first], Ok(()));
+    while decoded.is_ok() && inputs.len() < capacity && cost.fits_a_group() {
+        match protocol.next_received() {
+            Ok(Some(input)) => {
+                cost = cost.plus(&input.batch);
+                inputs.push(input);
+            }
+            Ok(None) => break,
+            Err(failure) => decoded = Err(failure),
+        }
+    }
+    loop {
+        let pending = session
+            .submit_group(&mut inputs)
+            .await
+            .map_err(|error| frontend.redact_error(error))?;
+        room.send_all(pending.into_iter().map(Owed::Ack));
+        if inputs.is_empty() {
+            return decoded;
+        }
+        if let Poll::Ready(why) = poll!(&mut *ended) {
+            return Err(why.into());
         }
     }
 }
@@ -117,7 +149,7 @@ async fn take_inputs<P: Protocol>(
 async fn next_input<P: Protocol>(
     ended: impl Future<Output = ServiceError>,
     protocol: &mut P,
-) -> Result<Option<P::Input>, P::Failure> {
+) -> Result<Option<SessionInput>, P::Failure> {
     tokio::select! {
         biased;
         why = ended => Err(why.into()),
@@ -145,16 +177,21 @@ async fn deliver<P: Protocol>(
                 owed.recv().await
             }
         };
-        let (note, pending) = match next {
+        let pending = match next {
             None => break None,
             Some(Owed::Failed(failure)) => break Some(failure),
-            Some(Owed::Ack(note, pending)) => (note, pending),
+            Some(Owed::Ack(pending)) => pending,
         };
         counted.awaits(pending.submitted);
-        match chunk.until_known(pending).await? {
+        let number = pending.number;
+        let outcome = match pending.try_ack() {
+            Some(ack) => Ok(ack),
+            None => chunk.until_known(pending).await?,
+        };
+        match outcome {
             Ok(ack) => {
                 counted.settled(*chunk.known_at.get_or_insert_with(Instant::now), true);
-                P::put_ack(note, &ack, &mut chunk.bytes);
+                P::put_ack(number, &ack, &mut chunk.bytes);
             }
             Err(error) => {
                 counted.settled(Instant::now(), false);

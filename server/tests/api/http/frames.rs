@@ -6,6 +6,8 @@ use bytes::Bytes;
 use millrace_api::s2s::{Compression, Reconnect, encode_message, encode_terminal};
 use serde_json::{Value, json};
 
+use crate::http::access_tokens::{issue, node, operator_of, with};
+use crate::http::durable::{JSON, send};
 use crate::http::support::{Api, frame, input};
 
 /// The same client over HTTP/1.1 and HTTP/2.
@@ -134,5 +136,44 @@ async fn api_103_frames_are_compressed_when_asked() {
         assert_eq!(reply.header("content-encoding"), None);
         assert_eq!(reply.body[3] & 0x60, flags, "{accept}");
         assert_eq!(reply.body.len() < body.len(), flags != 0);
+    }
+}
+
+#[tokio::test]
+async fn every_input_of_a_group_is_checked_and_none_after_a_refused_one_is_applied() {
+    let node = node(|_| {});
+    let operator = operator_of(&node).await;
+    let scope = json!({"basins": {"prefix": ""}, "streams": {"prefix": ""}, "ops": ["append"]});
+    let writer = with(
+        &operator,
+        &issue(&operator, json!({"id": "writer", "scope": scope})).await,
+    );
+    let framed = |input| frame(&input, Compression::None);
+    let (mut fence, mut conditional) = (input(&["token"]), input(&["1"]));
+    fence.records[0].headers.push(millrace_api::proto::Header {
+        name: "".into(),
+        value: "fence".into(),
+    });
+    conditional.match_seq_num = Some(0);
+    for (bad, status) in [
+        (framed(input(&["not JSON"])), 422),
+        (framed(fence), 403),
+        (framed(conditional), 412),
+        (vec![0; 3].into(), 400),
+    ] {
+        send(&operator, &format!("PUT s{status}"), &[JSON], "")
+            .await
+            .expect(201);
+        let (path, good) = (
+            format!("/streams/s{status}/records"),
+            framed(input(&["1"])).repeat(100),
+        );
+        let mut session = writer.append_session(&path).await;
+        session.send([&good[..], &bad, &good].concat()).await;
+        for end in 1..=100 {
+            assert_eq!(session.ack().await.end.unwrap().seq_num, end);
+        }
+        assert_eq!(session.terminal().await.0, status);
+        assert_eq!(tail(&operator, &path).await, 100);
     }
 }

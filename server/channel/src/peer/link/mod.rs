@@ -8,7 +8,7 @@
 //!   moment: the node at the other end may be cut off, which its connection shows much later.
 //! - And for requests that a node leaves unanswered for too long, although its connection is alive.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use millrace_server_base::rpc::calls;
 use millrace_server_base::rpc::messages::Malformed;
 use millrace_server_base::rpc::messages::Messages;
 use millrace_server_base::traces::Span;
+use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::Status;
@@ -27,9 +28,10 @@ use tonic::client::GrpcService;
 
 use super::codec;
 use super::directory::Dialer;
-use super::parts::{Outbox, request_parts};
+use super::parts::{Outbox, Requests};
 use super::pb::{self, link_reply::Reply, link_request};
 use crate::admission::Permit;
+use crate::grouping::Grouping;
 use crate::handle::Outgoing;
 use crate::handle::ReadBounds;
 use crate::message::AppendAck;
@@ -41,7 +43,9 @@ use crate::speculation::cut::Offered;
 const LINK: &str = "http://millrace.peer/millrace.peer.v1.Peer/Link";
 /// Requests on their way and not answered, beyond which more are refused.
 pub(super) const PENDING_MAX: usize = 65_536;
-/// Requests handed to the connection and not taken by it yet.
+/// Requests that are ready together leave as a group, until it has this many bytes.
+const GROUP_BYTES: usize = 48 * 1024;
+/// Groups handed to the connection and not taken by it yet.
 const OUTGOING_MAX: usize = 256;
 /// After a failed connect nobody is kept waiting for the next one.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -145,7 +149,7 @@ async fn connected(
     let mut due: Option<Instant> = None;
     let why = loop {
         if let Some(one) = next.take() {
-            let Some((message, id)) = pending.add(one) else {
+            let Some((message, id)) = pending.add(one, Instant::now()) else {
                 continue;
             };
             // A link that is only busy takes a request in this time.
@@ -170,7 +174,10 @@ async fn connected(
                 }
             };
             match room {
-                Ok(room) => room.send(request_parts(message)),
+                Ok(room) => {
+                    pending.grouping.gather().await;
+                    room.send(pending.group(message, outgoing));
+                }
                 Err(why) => {
                     pending.never_sent(id);
                     break why;
@@ -181,7 +188,9 @@ async fn connected(
         tokio::select! {
             biased;
             answer = answers.next() => match answer {
-                Ok(Some(answer)) => pending.answer(answer),
+                Ok(Some(answer)) => if pending.answer_group(answer, &mut answers).is_err() {
+                    break CLOSED;
+                },
                 Ok(None) | Err(_) => break CLOSED,
             },
             Ok(()) = channels.changed() => due = Some(Instant::now() + LAST_ANSWERS),
@@ -212,8 +221,9 @@ struct Broken;
 
 #[derive(Default)]
 struct Pending {
-    waiting: HashMap<u64, Asked>,
+    waiting: FxHashMap<u64, Asked>,
     last_id: u64,
+    grouping: Grouping,
     /// Looks for overdue requests since the last answer.
     silent_looks: u32,
 }
@@ -243,7 +253,7 @@ impl Pending {
     }
 
     /// Takes the request apart: what is sent, and who waits. Refuses it when too much is under way.
-    fn add(&mut self, outgoing: Outgoing) -> Option<(pb::LinkRequest, u64)> {
+    fn add(&mut self, outgoing: Outgoing, now: Instant) -> Option<(pb::LinkRequest, u64)> {
         let Outgoing { channel, request } = outgoing;
         if self.waiting.len() >= PENDING_MAX {
             request.refuse(Refusal::Stopped);
@@ -316,7 +326,7 @@ impl Pending {
         self.last_id += 1;
         let asked = Asked {
             channel,
-            since: Instant::now(),
+            since: now,
             waiting,
         };
         self.waiting.insert(self.last_id, asked);
@@ -329,6 +339,30 @@ impl Pending {
             request: Some(message),
         };
         Some((message, self.last_id))
+    }
+
+    /// Frames `first` together with the requests that wait behind it.
+    fn group(&mut self, first: pb::LinkRequest, outgoing: &mut mpsc::Receiver<Outgoing>) -> Vec<Bytes> {
+        let (mut group, now) = (Requests::default(), Instant::now());
+        let first_id = first.id;
+        group.push(first);
+        while group.size() < GROUP_BYTES
+            && let Ok(next) = outgoing.try_recv()
+            && let Some((message, _)) = self.add(next, now)
+        {
+            group.push(message);
+        }
+        self.grouping.served((self.last_id - first_id) as usize + 1, now);
+        group.into_parts()
+    }
+
+    /// Passes on `first` and the answers that have arrived with it.
+    fn answer_group(&mut self, first: pb::LinkReply, answers: &mut Answers) -> Result<(), Malformed> {
+        self.answer(first);
+        while let Some(answer) = answers.decode()? {
+            self.answer(answer);
+        }
+        Ok(())
     }
 
     async fn take_answers(&mut self, answers: &mut Answers) -> Broken {

@@ -20,7 +20,7 @@ type Tail = oneshot::Receiver<Result<StreamPosition, Refusal>>;
 /// An append that is under way for the channel.
 fn append(pending: &mut Pending, channel: ChannelId) -> Acked {
     let (outgoing, acked) = new_append(channel);
-    assert!(pending.add(outgoing).is_some());
+    assert!(pending.add(outgoing, Instant::now()).is_some());
     acked
 }
 
@@ -56,7 +56,9 @@ fn check_tail(pending: &mut Pending, channel: ChannelId) -> (Tail, u64) {
         flush: false,
         reply,
     };
-    let (_, id) = pending.add(Outgoing { channel, request }).unwrap();
+    let (_, id) = pending
+        .add(Outgoing { channel, request }, Instant::now())
+        .unwrap();
     (tail, id)
 }
 
@@ -128,7 +130,11 @@ async fn a_link_ends_when_its_node_answers_nothing() {
         let opened = (sender, Messages::new(Body::new(Outbox::new(answers))));
         let ((_changed, channels), (requests, mut outgoing)) = (watch::channel(0), mpsc::channel(1));
         let ((given_up, _), (second, acked)) = (new_append(STAYS), new_append(STAYS));
-        assert!(requests.send(second).await.is_ok());
+        let later = requests.clone();
+        tokio::spawn(async move {
+            sleep(Duration::from_millis(1)).await;
+            assert!(later.send(second).await.is_ok());
+        });
         let link = connected(|_| true, channels, given_up, &mut outgoing, opened);
         assert!(
             timeout(2 * ANSWER_TIMEOUT, link)

@@ -194,8 +194,31 @@ impl Inbox {
             let trailers = ready!(self.stream.poll_trailers(cx))?;
             return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
         };
+        let data = self.join_ready(data, cx);
         self.lent = data.len();
         Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    /// Adds the small frames that have arrived with a small one, so that their messages are handled as a group.
+    fn join_ready(&mut self, first: Bytes, cx: &mut Context<'_>) -> Bytes {
+        if first.len() >= COPIED_BELOW || !self.pieces.is_empty() || !self.open_piece.is_empty() {
+            return first;
+        }
+        let mut joined = Vec::new();
+        while joined.len() < PIECE_BYTES
+            && let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(cx)
+        {
+            self.count(data.len());
+            if data.len() >= COPIED_BELOW {
+                self.pieces.push_back(data);
+                break;
+            }
+            if joined.is_empty() {
+                joined.extend_from_slice(&first);
+            }
+            joined.extend_from_slice(&data);
+        }
+        if joined.is_empty() { first } else { joined.into() }
     }
 
     /// Reopens the window for bytes that are gone, and gives back their memory.

@@ -7,6 +7,7 @@
 use millrace_api::bug::{Bug, planted};
 use millrace_server_channel::handle::Pending;
 use millrace_server_channel::message::{AppendAck, Refusal};
+use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 /// Proof that a channel has refused every attempt to append an input.
@@ -53,6 +54,26 @@ impl Attempts {
             Latest::Settled => Next::Send,
             Latest::Awaited => Next::GiveUp,
         }
+    }
+
+    /// The acknowledgement of the latest attempt, if it has arrived. Any other answer is left for [`next`](Self::next).
+    pub fn take_ack(&mut self) -> Option<AppendAck> {
+        let Latest::Sent(reply) = &mut self.latest else {
+            return None;
+        };
+        let refusal = match reply.try_recv() {
+            Ok(Ok(ack)) => {
+                self.latest = Latest::Awaited;
+                return Some(ack);
+            }
+            Err(TryRecvError::Empty) => return None,
+            Ok(Err(refusal)) => refusal,
+            Err(TryRecvError::Closed) => Refusal::Unknown,
+        };
+        let (put_back, answered) = oneshot::channel();
+        *reply = answered;
+        let _ = put_back.send(Err(refusal));
+        None
     }
 
     /// The attempt from [`next`](Self::next) was refused.

@@ -29,7 +29,7 @@ pub use self::under_way::Writer;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Charge, LimitedSession};
 use millrace_server_base::traces::Span;
-use millrace_server_channel::admission::{Admission, Holder, Permit};
+use millrace_server_channel::admission::{Admission, Cost, Holder, Permit};
 use millrace_server_channel::message::{AppendAck, Refusal, SessionGate};
 use millrace_server_channel::writers::WriterInput;
 
@@ -163,9 +163,17 @@ pub struct AppendSession {
     renewal: Option<Renewal>,
 }
 
+pub struct SessionInput {
+    pub batch: AppendBatch,
+    /// Without one the session gives a number, if it numbers its inputs.
+    pub number: Option<WriterInput>,
+}
+
 /// An append on its way. Dropping it does not undo the append.
 pub struct PendingAck {
     shared: Arc<Shared>,
+    /// The number that the caller gave it, or 0.
+    pub(crate) number: u64,
     /// In memory of its own: few sessions have limits.
     charge: Option<Box<Charge>>,
     pub(crate) submitted: Submitted,
@@ -209,9 +217,6 @@ impl AppendSession {
     /// may last forever, and a trace may not.
     fn trace(&self) -> Option<Box<Span>> {
         let shared = &self.shared;
-        if !shared.frontend.tracer.is_on() {
-            return None;
-        }
         let is_first = !self.has_traced.swap(true, Ordering::Relaxed);
         let parent = shared.ctx.trace_parent.filter(|_| is_first);
         shared
@@ -219,109 +224,152 @@ impl AppendSession {
             .trace("append", parent, (&shared.basin, &shared.name))
     }
 
-    /// Waits for room, then hands the batch over. Acks are to be awaited one after the other, in the order of
-    /// submission.
-    ///
-    /// Not cancel safe: a cancelled call may have handed its batch over.
-    pub fn submit(
-        &self,
-        batch: AppendBatch,
-    ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
-        self.hand_over(batch, None)
+    /// Submits a group of one batch. Acks are to be awaited one after the other, in the order of submission.
+    pub async fn submit(&self, batch: AppendBatch) -> Result<PendingAck, ServiceError> {
+        Ok(self
+            .submit_group(&mut vec![SessionInput { batch, number: None }])
+            .await?
+            .remove(0))
     }
 
-    /// The same for the writer's input `number`. Acks up to `acked_through` are not asked for again.
-    ///
-    /// # Errors
-    ///
-    /// Of the ack: [`ServiceError::WriterUnknown`] if the input may have been applied when it was sent before.
-    pub fn submit_numbered(
+    /// The same for an [input of a writer](Writer::input).
+    pub async fn submit_numbered(
         &self,
         writer: &Writer,
         batch: AppendBatch,
         number: u64,
         acked_through: u64,
-    ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
-        let number = WriterInput {
-            writer: writer.id,
-            opened_at: writer.opened_at,
-            number,
-            acked_through,
-        };
-        self.hand_over(batch, Some(number))
+    ) -> Result<PendingAck, ServiceError> {
+        let number = Some(writer.input(number, acked_through));
+        Ok(self
+            .submit_group(&mut vec![SessionInput { batch, number }])
+            .await?
+            .remove(0))
     }
 
-    /// Without a number the session gives one, if it numbers its inputs.
-    #[expect(
-        clippy::manual_async_fn,
-        reason = "an `async fn` has room for its arguments twice, and sessions that wait here are many"
-    )]
-    fn hand_over(
+    /// Waits for room, then hands over the first input, in a group with as many of the next as need no checks of their own.
+    /// They are removed from `inputs`. An error concerns the first, and means that none was handed over.
+    ///
+    /// Not cancel safe: a cancelled call may have handed inputs over.
+    pub(crate) async fn submit_group(
         &self,
-        batch: AppendBatch,
-        number: Option<WriterInput>,
-    ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
-        async move {
-            let shared = &self.shared;
-            let (ctx, audit) = (&shared.ctx, &shared.frontend.audit);
-            audit.allow(ctx, self.commands, &batch, (&shared.basin, &shared.name))?;
-            shared.frontend.require_known_commands(&batch).await?;
-            if self.is_json {
-                require_json(&batch).map_err(|error| ServiceError::invalid(error.to_string()))?;
+        inputs: &mut Vec<SessionInput>,
+    ) -> Result<Vec<PendingAck>, ServiceError> {
+        let (shared, first) = (&self.shared, &inputs[0].batch);
+        let charge = self.check(first).await?;
+        let count = if charge.is_some() {
+            1
+        } else {
+            self.group_len(inputs)
+        };
+        let received = Instant::now();
+        let (mut pending, mut spans, mut cost) = (Vec::with_capacity(count), Vec::new(), Cost::default());
+        for SessionInput { batch, number } in &mut inputs[..count] {
+            pending.push(PendingAck {
+                shared: shared.clone(),
+                number: number.map_or(0, |it| it.number),
+                charge: None,
+                submitted: Submitted {
+                    received,
+                    class: shared.class,
+                    metered_bytes: batch.metered_bytes(),
+                },
+            });
+            if let Some(key) = &shared.key {
+                *batch = key.encrypt(batch, || shared.frontend.env.random_u128());
             }
-            let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
-                // In memory of its own: few sessions have limits.
-                Some(limited) => Some(Box::pin(self.wait_for_limits(limited, &batch)).await?),
-                None => None,
-            };
-            if let Some(renewal) = &self.renewal {
-                renewal.confirm().await?;
+            cost = cost.plus(batch);
+            if shared.frontend.tracer.is_on() {
+                spans.push(self.trace().map(|span| (span.part("room"), span)));
             }
-            let submitted = Submitted {
-                received: Instant::now(),
-                class: shared.class,
-                metered_bytes: batch.metered_bytes(),
-            };
-            let batch = match &shared.key {
-                Some(key) => key.encrypt(&batch, || shared.frontend.env.random_u128()),
-                None => batch,
-            };
-            let batch = batch.with_importer(ctx.import.is_some());
-            let span = self.trace();
-            let room = span.as_ref().map(|span| span.part("room"));
-            let entry = shared.audited(&batch).await;
-            if !batch.commands().is_empty() {
-                // It may have waited for the audit.
-                ctx.caller.check()?;
-            }
-            let (mut under_way, permit) = shared.lock_with_room(&batch).await?;
+        }
+        let mut entry = shared.audited(&inputs[0].batch).await;
+        if !inputs[0].batch.commands().is_empty() {
+            // It may have waited for the audit.
+            shared.ctx.caller.check()?;
+        }
+        let (mut under_way, mut permit) = shared.lock_with_room(cost).await?;
+        under_way.reserve(count);
+        let mut spans = spans.into_iter();
+        for SessionInput { batch, number } in inputs.drain(..count) {
+            let batch = batch.with_importer(shared.ctx.import.is_some());
             let number = number.or_else(|| under_way.next_number());
             let bytes = match number {
                 Some(_) => batch.input().clone(),
                 None => Bytes::new(),
             };
             let place = under_way.channel.place().await;
-            drop(room);
-            let trace = span.as_deref().map(Span::below);
+            let span = spans.next().flatten().map(|(_room, span)| span);
+            let (permit, trace) = (permit.split_off(&batch), span.as_deref().map(Span::below));
             let reply = place.append(shared.stream, batch, under_way.source(number), permit, trace);
-            under_way.submitted(Input {
+            let attempts = Attempts::first(std::mem::take(&mut entry).watch(reply));
+            under_way.inputs.push_back(Input {
                 number,
                 bytes,
-                attempts: Attempts::first(entry.watch(reply)),
+                attempts,
                 span,
             });
-            Ok(PendingAck {
-                shared: shared.clone(),
-                charge: charge.map(|charge| Box::new(charge.sent())),
-                submitted,
-            })
         }
+        pending[0].charge = charge.map(|charge| Box::new(charge.sent()));
+        Ok(pending)
+    }
+
+    /// Refuses a batch that the session may not append, and waits for its limits and the stream's TTL.
+    async fn check(&self, batch: &AppendBatch) -> Result<Option<Charge>, ServiceError> {
+        let Shared {
+            ctx,
+            frontend,
+            basin,
+            name,
+            ..
+        } = &*self.shared;
+        frontend.audit.allow(ctx, self.commands, batch, (basin, name))?;
+        frontend.require_known_commands(batch).await?;
+        if self.is_json {
+            require_json(batch).map_err(|error| ServiceError::invalid(error.to_string()))?;
+        }
+        let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
+            // Boxed, since few sessions have limits.
+            Some(limited) => Some(Box::pin(self.wait_for_limits(limited, batch)).await?),
+            None => None,
+        };
+        if let Some(renewal) = &self.renewal {
+            renewal.confirm().await?;
+        }
+        Ok(charge)
+    }
+
+    /// How many inputs the [check](Self::check) of the first one covers.
+    fn group_len(&self, inputs: &[SessionInput]) -> usize {
+        let mut cost = Cost::from(&inputs[0].batch);
+        let joins = |SessionInput { batch, .. }: &&SessionInput| {
+            cost = cost.plus(batch);
+            cost.fits_a_group() && !batch.has_commands() && (!self.is_json || require_json(batch).is_ok())
+        };
+        1 + inputs[1..].iter().take_while(joins).count()
     }
 }
 
 impl PendingAck {
+    /// Like [`wait`](Self::wait), if the acknowledgement has arrived. Otherwise it changes nothing.
+    pub(crate) fn try_ack(&self) -> Option<AppendAck> {
+        let mut under_way = self
+            .shared
+            .under_way
+            .try_lock()
+            .ok()
+            .filter(|_| self.charge.is_none())?;
+        let ack = under_way.inputs.front_mut()?.attempts.take_ack()?;
+        under_way.acknowledged();
+        Some(ack)
+    }
+
     /// Waits until the append is durable or has failed. While the stream has no owner it waits for one, and for
     /// storage at most for the node's append timeout.
+    ///
+    /// # Errors
+    ///
+    /// [`ServiceError::WriterUnknown`] if a numbered input may have been applied when it was sent before.
     pub async fn wait(self) -> Result<AppendAck, ServiceError> {
         let outcome = match self.shared.oldest().await {
             Ok(Ok(ack)) => Ok(ack),
@@ -408,12 +456,9 @@ impl Shared {
         }
     }
 
-    /// The session's lock, and room for a new input. It waits for neither while it holds the other: resends hold the lock
+    /// The session's lock, and room for new inputs. It waits for neither while it holds the other: resends hold the lock
     /// while they wait for room, and acknowledgements need the lock.
-    async fn lock_with_room(
-        &self,
-        batch: &AppendBatch,
-    ) -> Result<(MutexGuard<'_, UnderWay>, Permit), ServiceError> {
+    async fn lock_with_room(&self, cost: Cost) -> Result<(MutexGuard<'_, UnderWay>, Permit), ServiceError> {
         loop {
             let mut under_way = self.under_way.lock().await;
             if let Numbering::Own { opened, .. } = &under_way.numbering
@@ -424,11 +469,11 @@ impl Shared {
                 Box::pin(self.renew(&mut under_way, None)).await?;
             }
             let holder = self.holder(&under_way, Some(&self.ctx));
-            if let Some(permit) = self.admission.at_once(holder, batch) {
+            if let Some(permit) = self.admission.at_once(holder, cost) {
                 return Ok((under_way, permit));
             }
             drop(under_way);
-            let permit = self.admission.permit(holder, batch).await?;
+            let permit = self.admission.permit(holder, cost).await?;
             self.ctx.caller.check()?;
             if planted(Bug::RoomBeforeLock) {
                 return Ok((self.under_way.lock().await, permit));

@@ -26,6 +26,18 @@ pub struct Writer {
     pub opened_at: SeqNum,
 }
 
+impl Writer {
+    /// Its input with this number. Acknowledgements up to `acked_through` are not asked for again.
+    pub fn input(&self, number: u64, acked_through: u64) -> WriterInput {
+        WriterInput {
+            writer: self.id,
+            opened_at: self.opened_at,
+            number,
+            acked_through,
+        }
+    }
+}
+
 /// Who numbers the inputs.
 pub(super) enum Numbering {
     /// Nobody: there is no other owner to send them to.
@@ -83,12 +95,7 @@ impl UnderWay {
         };
         let number = self.next;
         self.next += 1;
-        Some(WriterInput {
-            writer: writer.id,
-            opened_at: writer.opened_at,
-            number,
-            acked_through: self.acked_through,
-        })
+        Some(writer.input(number, self.acked_through))
     }
 
     /// Goes on under another writer, whose first inputs are those that are under way. If there are any, this needs proof
@@ -108,12 +115,12 @@ impl UnderWay {
         }
     }
 
-    pub fn submitted(&mut self, input: Input) {
+    /// Makes room for so many more inputs.
+    pub fn reserve(&mut self, inputs: usize) {
         if self.inputs.capacity() == 0 {
-            // Of most sessions there is one at a time.
-            self.inputs.reserve_exact(1);
+            // Most sessions have one at a time.
+            self.inputs.reserve_exact(inputs);
         }
-        self.inputs.push_back(input);
     }
 
     /// Turns to the stream's next channel. Returns the index of the input with this number: it and all later ones have to be
@@ -227,7 +234,7 @@ mod tests {
         let submit = |_| {
             let (reply, pending) = oneshot::channel();
             let number = under_way.next_number();
-            under_way.submitted(Input {
+            under_way.inputs.push_back(Input {
                 number,
                 bytes: Bytes::new(),
                 attempts: Attempts::first(pending),
