@@ -179,6 +179,8 @@ bugs! {
     OwnerReplaced => "owner-replaced",
     /// A chunk is durable when a write quorum of zones holds it.
     DurableBelowQuorum => "durable-below-quorum",
+    /// A write to another node's disk has failed if its shared call ends without an answer.
+    UnansweredWriteAsDone => "unanswered-write-as-done",
     /// A slot is sealed when so many seals stand that no write quorum is left.
     SealInOneZone => "seal-in-one-zone",
     /// What is not known to be at a write quorum is written again.

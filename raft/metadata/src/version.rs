@@ -120,6 +120,8 @@ features! {
     RecordedUptime since 5,
     /// Any stream can get a new offset tag, also by a repair.
     RenewedTags since 5,
+    /// Small writes to another node's disk share one long-lived call.
+    StreamedDiskWrites since 5,
     /// Streams can be watches.
     Watches since 5,
 }

@@ -3,7 +3,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use millrace_api::id::{Incarnation, NodeId, ZoneGen};
-use millrace_metadata::command::RegisterNode;
+use millrace_metadata::command::{RegisterNode, SetVersion};
+use millrace_metadata::version::{Feature, VERSION_MAX};
 use millrace_raft::group::MemberSlot;
 use millrace_raft::group::Timing;
 use millrace_raft::grpc;
@@ -36,6 +37,17 @@ struct Served {
 
 impl Served {
     async fn start() -> Self {
+        let served = Self::before_upgrade().await;
+        served
+            .cluster
+            .meta
+            .propose(SetVersion { version: VERSION_MAX })
+            .await
+            .unwrap();
+        served
+    }
+
+    async fn before_upgrade() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let any_port = "127.0.0.1:0".parse().unwrap();
         let config = ClusterConfig {
@@ -161,6 +173,21 @@ async fn all_fail(zone: &dyn ZoneStore, like: fn(&StoreError) -> bool) {
 async fn the_disk_of_another_node_keeps_every_promise_of_a_zone() {
     let served = Served::with_disk().await;
     conformance::suite(served.remote(ZONE)).await;
+
+    let served = Served::before_upgrade().await;
+    assert!(
+        !served
+            .cluster
+            .meta
+            .version()
+            .unwrap()
+            .has(Feature::StreamedDiskWrites)
+    );
+    served
+        .cluster
+        .disk
+        .serve_disk(served.store.clone(), ZONE, served.stop.clone());
+    conformance::suite(served.remote(ZONE)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -209,11 +236,28 @@ async fn a_node_that_was_killed_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_creates_that_share_a_call_get_their_own_answers() {
+    let served = Served::with_disk().await;
+    let (remote, payload) = (served.remote(ZONE), Payload::from(body(100)));
+    let create = async |n: usize| remote.create(&format!("k/{n}"), &payload).await.unwrap();
+    join_all((0..600).step_by(3).map(create)).await;
+    // An existing key is answered ahead of the creates before it.
+    for (n, outcome) in join_all((0..600).map(create)).await.into_iter().enumerate() {
+        assert_eq!(outcome == CreateOutcome::Exists, n % 3 == 0, "{n}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_under_way_when_a_node_is_killed_has_an_unknown_outcome() {
+    kill_during_creates(50, 3 << 20).await;
+    kill_during_creates(2000, 100).await;
+}
+
+async fn kill_during_creates(count: usize, len: usize) {
     let mut served = Served::with_disk().await;
     let remote = served.remote(ZONE);
-    let payload = Payload::from(body(3 << 20));
-    let creates = (0..50).map(|n| {
+    let payload = Payload::from(body(len));
+    let creates = (0..count).map(|n| {
         let (remote, payload) = (remote.clone(), payload.clone());
         tokio::spawn(async move { remote.create(&format!("k/{n:02}"), &payload).await })
     });

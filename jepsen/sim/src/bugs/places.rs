@@ -93,6 +93,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::LogNotSynced => ("recreate", Drawn("power-loss-all")),
         // The other copies hide what one node alone loses.
         Bug::DiskNotSynced => ("plain", Drawn("power-loss-all")),
+        Bug::UnansweredWriteAsDone => ("plain", Drawn("partition,crash")),
         Bug::ReadIndexLocal => ("recreate", Drawn("hold,partition")),
         Bug::EntryDropped => ("recreate", Drawn("hold,crash")),
         // What one zone alone has is lost when the owner is, and then the zone.
@@ -235,6 +236,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         class: match bug {
             Bug::DurableBelowQuorum
             | Bug::DiskNotSynced
+            | Bug::UnansweredWriteAsDone
             | Bug::RelocatedUnsettled
             | Bug::RelocatedOnlyCopy
             | Bug::LocationIgnored => "express",
@@ -286,7 +288,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         goes_wrong,
         besides: match bug.name().split('-').next() {
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
-            _ if bug == Bug::DiskNotSynced => " --layout disks",
+            _ if matches!(bug, Bug::DiskNotSynced | Bug::UnansweredWriteAsDone) => " --layout disks",
             _ if matches!(
                 bug,
                 Bug::DueNotMoved | Bug::TrimmedStillStored | Bug::NameKeptAfterPurge | Bug::OpenedUnnoticed

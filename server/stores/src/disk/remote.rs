@@ -7,6 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use millrace_api::id::{NodeId, ZoneGen};
+use millrace_api::segment::SEGMENT_PREFIX;
+use millrace_metadata::version::Feature;
 use millrace_raft::grpc::Channel;
 use millrace_server_base::rpc::framing::framed;
 use millrace_server_channel::peer::directory::Peers;
@@ -16,8 +18,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::call::{call, create_parts, next, only};
+use super::pb::write_request::Change;
 use super::pb::{self, get_request, get_response};
-use super::{LIST_PAGE, OBJECT_BYTES_MAX};
+use super::write_stream::WriteStream;
+use super::{LIST_PAGE, OBJECT_BYTES_MAX, STREAMED_BYTES_MAX};
 
 const CREATE: &str = "http://millrace.zone/millrace.zone.v1.Zone/Create";
 const GET: &str = "http://millrace.zone/millrace.zone.v1.Zone/Get";
@@ -41,6 +45,7 @@ const UNIT: u64 = 1024;
 /// - Only the caller limits the time.
 /// - Creates share a connection, uploads another, and everything else a third. So no create waits behind a segment or a
 ///   long read. Creates of more than a few MiB together wait for each other, and so do uploads.
+/// - Small creates and deletes of chunks share a fourth, with one [call](WriteStream) for each kind.
 /// - Objects of more than [`OBJECT_BYTES_MAX`] bytes are refused.
 pub struct RemoteDisk {
     peers: Peers,
@@ -54,6 +59,10 @@ pub struct RemoteDisk {
 /// Connections to the node at one address.
 struct Connections {
     address: String,
+    /// The log index of the metadata that had this address.
+    checked_at: u64,
+    /// `None` until the cluster version allows them. Deletes have the second, so that no create waits for them.
+    writes: Option<[WriteStream; 2]>,
     creates: Channel,
     uploads: Channel,
     others: Channel,
@@ -85,26 +94,55 @@ impl RemoteDisk {
         self.zone_gen.to_bytes().to_vec().into()
     }
 
-    /// The connection for a call, to the address that the metadata have of the node.
-    fn channel(&self, kind: Kind) -> Result<Channel, StoreError> {
+    /// Picks from the connections to the address that the metadata have of the node.
+    fn connected<T>(&self, pick: impl FnOnce(&Connections) -> T) -> Result<T, StoreError> {
+        let (meta, mut connections) = (self.peers.meta(), self.connections.lock());
+        let checked_at = meta.applied_index();
+        if let Some(current) = connections.as_ref().filter(|it| it.checked_at == checked_at) {
+            return Ok(pick(current));
+        }
         let peer = self.peers.peer(self.node);
         let peer = peer.map_err(|status| StoreError::Retry(status.message().to_owned()))?;
-        let mut connections = self.connections.lock();
-        let stale = |connections: &Connections| connections.address != peer.address;
-        if connections.as_ref().is_none_or(stale) {
-            *connections = Some(Connections {
-                creates: self.peers.connection(&peer),
-                uploads: self.peers.connection(&peer),
-                others: self.peers.connection(&peer),
-                address: peer.address,
-            });
+        connections.take_if(|it| it.address != peer.address);
+        let current = connections.get_or_insert_with(|| Connections {
+            creates: self.peers.connection(&peer),
+            uploads: self.peers.connection(&peer),
+            others: self.peers.connection(&peer),
+            writes: None,
+            address: peer.address.clone(),
+            checked_at,
+        });
+        current.checked_at = checked_at;
+        if current.writes.is_none() && meta.version().is_ok_and(|it| it.has(Feature::StreamedDiskWrites)) {
+            let channel = self.peers.connection(&peer);
+            current.writes = Some([channel.clone(), channel].map(WriteStream::new));
         }
-        let connections = connections.as_ref().expect("made above");
-        Ok(match kind {
+        Ok(pick(current))
+    }
+
+    fn channel(&self, kind: Kind) -> Result<Channel, StoreError> {
+        self.connected(|connections| match kind {
             Kind::Creates => connections.creates.clone(),
             Kind::Uploads => connections.uploads.clone(),
             Kind::Others => connections.others.clone(),
         })
+    }
+
+    /// Sends a small change through the [`WriteStream`]. `None` if it needs a call of its own, as segments do: their log may
+    /// be busy for long.
+    async fn stream(&self, key: &str, change: Change) -> Result<Option<bool>, StoreError> {
+        let is_delete = matches!(change, Change::Delete(_));
+        let writes = self.connected(|it| Some(it.writes.as_ref()?[usize::from(is_delete)].clone()))?;
+        let Some(writes) = writes.filter(|_| !key.starts_with(SEGMENT_PREFIX)) else {
+            return Ok(None);
+        };
+        let request = pb::WriteRequest {
+            id: 0,
+            zone_gen: self.zone_gen(),
+            key: key.into(),
+            change: Some(change),
+        };
+        writes.send(request).await.map(Some)
     }
 }
 
@@ -116,6 +154,11 @@ impl RemoteDisk {
                 "an object of {} bytes exceeds the limit of {OBJECT_BYTES_MAX} bytes for another node's disk",
                 payload.len()
             )));
+        }
+        if payload.len() <= STREAMED_BYTES_MAX
+            && let Some(exists) = self.stream(key, Change::Create(payload.to_bytes())).await?
+        {
+            return Ok(outcome(exists));
         }
         let first = pb::CreateRequest {
             zone_gen: self.zone_gen(),
@@ -133,11 +176,7 @@ impl RemoteDisk {
         let channel = self.channel(kind)?;
         let answers = call(channel, CREATE, create_parts(&first, payload)).await?;
         let answer: pb::CreateResponse = only(answers).await?;
-        Ok(if answer.exists {
-            CreateOutcome::Exists
-        } else {
-            CreateOutcome::Created
-        })
+        Ok(outcome(answer.exists))
     }
 }
 
@@ -225,6 +264,9 @@ impl ZoneStore for RemoteDisk {
 
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         check_key(key)?;
+        if self.stream(key, Change::Delete(true)).await?.is_some() {
+            return Ok(());
+        }
         let request = pb::DeleteRequest {
             zone_gen: self.zone_gen(),
             key: key.to_string(),
@@ -237,6 +279,14 @@ impl ZoneStore for RemoteDisk {
 impl fmt::Debug for RemoteDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "RemoteDisk(node {}, zone {:?})", self.node, self.zone_gen)
+    }
+}
+
+fn outcome(exists: bool) -> CreateOutcome {
+    if exists {
+        CreateOutcome::Exists
+    } else {
+        CreateOutcome::Created
     }
 }
 

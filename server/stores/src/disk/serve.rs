@@ -3,6 +3,7 @@
 //! `millrace.zone.v1.Zone` is served without generated code, so that an object's bytes go between connection and disk
 //! without a copy. The caller was checked before: every call comes from a node of this cell.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::{Bytes, BytesMut};
+use futures::{StreamExt, stream};
 use millrace_api::id::ZoneGen;
 use millrace_server_base::memory::Buffers;
 use millrace_server_base::rpc::framing::put_message;
@@ -28,8 +30,10 @@ use tonic::Status;
 use super::call::piece_parts;
 use super::error::status;
 use super::local::ZoneDisk;
+use super::pb::write_request::Change;
+use super::pb::write_response::Outcome;
 use super::pb::{self, get_request, get_response};
-use super::{LIST_PAGE, OBJECT_BYTES_MAX, PIECE_LEN_MAX};
+use super::{LIST_PAGE, OBJECT_BYTES_MAX, PIECE_LEN_MAX, STREAMED_AT_ONCE_MAX, STREAMED_BYTES_MAX};
 
 /// The unit in which the bytes of objects on their way are counted.
 const ROOM_UNIT: u64 = 1024;
@@ -102,6 +106,7 @@ impl ZoneService {
             .route("/millrace.zone.v1.Zone/Get", any(get))
             .route("/millrace.zone.v1.Zone/List", any(list))
             .route("/millrace.zone.v1.Zone/Delete", any(delete))
+            .route("/millrace.zone.v1.Zone/Write", any(write))
             .with_state(self)
     }
 
@@ -165,6 +170,59 @@ async fn next(
             "the object is shorter than its declared length",
         )),
         Err(malformed) => Err(Status::invalid_argument(malformed.to_string())),
+    }
+}
+
+async fn write(State(service): State<ZoneService>, request: Request) -> Response {
+    let requests = stream::unfold(Messages::new(request.into_body()), |mut messages| async {
+        Some((messages.next().await.ok()??, messages))
+    });
+    reply::stream(move |output| async move {
+        let answers = requests
+            .map(|request| answer(&service, request))
+            .buffer_unordered(STREAMED_AT_ONCE_MAX);
+        let mut groups = pin!(answers.ready_chunks(STREAMED_AT_ONCE_MAX));
+        while let Some(group) = groups.next().await {
+            let mut framed = BytesMut::new();
+            for answer in &group {
+                put_message(answer, &mut framed);
+            }
+            output.send(framed.freeze()).await?;
+        }
+        Ok(Ok(()))
+    })
+}
+
+async fn answer(service: &ZoneService, request: pb::WriteRequest) -> pb::WriteResponse {
+    let id = request.id;
+    let outcome = match apply(service, request).await {
+        Ok(exists) => Outcome::Exists(exists),
+        Err(status) => Outcome::Failure(pb::WriteFailure {
+            code: status.code().into(),
+            message: status.message().into(),
+        }),
+    };
+    pb::WriteResponse {
+        id,
+        outcome: Some(outcome),
+    }
+}
+
+/// Takes no room, since the object has arrived and the call's window bounds their number.
+async fn apply(service: &ZoneService, request: pb::WriteRequest) -> Result<bool, Status> {
+    let disk = service.disk(&request.zone_gen)?;
+    match request.change {
+        Some(Change::Create(object)) if object.len() as u64 <= STREAMED_BYTES_MAX => {
+            let created = disk.store.create(&request.key, &object.into()).await;
+            Ok(created.map_err(status)? == CreateOutcome::Exists)
+        }
+        Some(Change::Delete(true)) => {
+            let key = DeadKey::new(&request.key, Proof::Forwarded).map_err(status)?;
+            disk.store.delete(&key).await.map(|()| false).map_err(status)
+        }
+        _ => Err(Status::invalid_argument(
+            "unknown change, or an object that is too large for this call",
+        )),
     }
 }
 
