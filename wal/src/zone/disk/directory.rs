@@ -274,7 +274,7 @@ impl Directory {
             return Err(error);
         }
         let mut log = LogFile::new(number, file, &log);
-        log.salt = salt;
+        (log.salt, log.is_blank) = (salt, self.in_place && !written);
         Ok(log)
     }
 

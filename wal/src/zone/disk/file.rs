@@ -27,6 +27,8 @@ pub(super) struct LogFile {
     /// 0 if it has none. See [`format`](super::format).
     pub salt: u64,
     pub file: File,
+    /// Its blocks were never written, and a second write to one is cheaper than the first.
+    pub is_blank: bool,
     /// The same file, for [`direct`].
     direct: Option<File>,
 }
@@ -41,6 +43,7 @@ impl LogFile {
         Self {
             number,
             salt: 0,
+            is_blank: false,
             file,
             direct,
         }
@@ -51,6 +54,7 @@ impl LogFile {
             number,
             salt: 0,
             file,
+            is_blank: false,
             direct: None,
         }
     }

@@ -9,6 +9,10 @@ use super::queue::{Copied, Reply, Request};
 use super::scan::RecordMeta;
 use crate::zone::{CreateOutcome, Payload, StoreError};
 
+/// In a blank file, small commits write zeros up to a multiple of this.
+pub(super) const ZEROED_AHEAD: u64 = 64 << 10;
+static ZEROS: [u8; (ZEROED_AHEAD + BLOCK) as usize] = [0; _];
+
 /// Where a group begins.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Start {
@@ -212,8 +216,9 @@ impl Group {
         if self.synced { block_end(end) } else { end }
     }
 
-    /// Hands all records to `write` at once. A group that has to be synced fills its last block.
-    pub(super) fn write<T>(&mut self, write: impl FnOnce(&mut [IoSlice<'_>]) -> T) -> T {
+    /// Hands all records to `write` at once. A group that has to be synced fills its last block. So many more
+    /// `zeros` follow it.
+    pub(super) fn write<T>(&mut self, zeros: u64, write: impl FnOnce(&mut [IoSlice<'_>]) -> T) -> T {
         if let Some((head, ..)) = self.records.last_mut() {
             head.last = self.synced;
         }
@@ -222,14 +227,13 @@ impl Group {
             .iter()
             .map(|(head, key, _)| head.encode(key))
             .collect();
-        let padding = [0; BLOCK as usize];
-        let padding_len = self.end() - (self.start.offset + self.len);
+        let padding_len = self.end() + zeros - (self.start.offset + self.len);
         let mut slices = Vec::new();
         for (head, (_, _, payload)) in heads.iter().zip(&self.records) {
             slices.push(IoSlice::new(head));
             slices.extend(payload.parts().iter().map(|part| IoSlice::new(part)));
         }
-        slices.push(IoSlice::new(&padding[..padding_len as usize]));
+        slices.push(IoSlice::new(&ZEROS[..padding_len as usize]));
         write(&mut slices)
     }
 

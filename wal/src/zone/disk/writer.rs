@@ -12,7 +12,7 @@ use super::Shared;
 use super::directory::Reuse;
 use super::file::LogFile;
 use super::format::{BLOCK, Kind, RECORD_HEAD_LEN, RecordHead, block_end};
-use super::group::{Group, Start};
+use super::group::{Group, Start, ZEROED_AHEAD};
 use super::index::FileState;
 use super::queue::Request;
 use super::scan::RecordMeta;
@@ -46,6 +46,20 @@ struct Head {
     takes_creates: bool,
     /// A part of a group may be behind `offset`, which failed to be written: nothing but the end of the file may follow.
     torn: bool,
+}
+
+impl Head {
+    /// The first write to a block makes the file system sync its own metadata too. So a small commit that enters a new part
+    /// of a blank file writes all of that part.
+    fn zeros_after(&self, group: &Group) -> u64 {
+        let part_end = group.end().next_multiple_of(ZEROED_AHEAD);
+        let enters = part_end > self.offset.next_multiple_of(ZEROED_AHEAD);
+        if self.log.is_blank && group.synced && group.len <= ZEROED_AHEAD / 4 && enters {
+            part_end.min(self.len) - group.end()
+        } else {
+            0
+        }
+    }
 }
 
 impl Writer {
@@ -222,7 +236,9 @@ impl Writer {
         }
         let head = self.head.as_mut().expect("records are given a place in a file");
         let started = Instant::now();
-        let written = group.write(|slices| head.log.write(slices, head.offset));
+        let written = group.write(head.zeros_after(&group), |slices| {
+            head.log.write(slices, head.offset)
+        });
         if let Err(error) = written {
             let why = shared.no_room(error);
             // What was written of it must never be taken for what follows: nothing does.

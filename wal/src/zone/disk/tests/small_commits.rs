@@ -71,3 +71,35 @@ async fn the_next_file_is_filled_with_zeros_for_small_commits_only() {
         assert_eq!(store.shared().head_is_filling(), is_filled);
     }
 }
+
+#[tokio::test]
+async fn zeros_ahead_of_small_commits_overwrite_no_record() {
+    let root = directory();
+    // Not a multiple of what is zeroed at a time.
+    let options = || DiskOptions {
+        file_bytes: 41 * BLOCK,
+        ..options()
+    };
+    let store = DiskStore::open(root.path(), options()).expect("a store");
+    let object = |number| {
+        (
+            format!("key-{number}"),
+            body(number, 300 + 3000 * (number as usize % 4)),
+        )
+    };
+    let mut longest = 0;
+    for (key, body) in (0..60).map(object) {
+        let before = writes_of_this_thread();
+        create(&store, &key, &body).await;
+        longest = longest.max(writes_of_this_thread() - before);
+    }
+    assert!(longest >= 64 << 10, "nothing was zeroed: {longest}");
+    for file in std::fs::read_dir(root.path()).unwrap() {
+        assert!(file.unwrap().metadata().unwrap().len() <= 41 * BLOCK);
+    }
+    drop(store);
+    let store = DiskStore::open(root.path(), options()).expect("a store");
+    for (key, body) in (0..60).map(object) {
+        assert_eq!(full(&store, &key).await, Some(body.to_bytes()));
+    }
+}
