@@ -92,7 +92,8 @@ impl Core {
     /// Gives the reason when the core ends without having been stopped. Ends it if `machine` differs from the leader's.
     pub fn watch_failure(&self, machine: &Machine) -> watch::Receiver<Option<Arc<str>>> {
         let (failed, watched) = watch::channel(None);
-        let mut metrics = self.raft.metrics();
+        // `metrics` changes with every tick. `role` rarely does, and closes when the core has ended.
+        let (metrics, mut role) = (self.raft.metrics(), self.raft.server_metrics());
         let (raft, mismatch) = (self.raft.clone(), machine.sums().mismatch());
         self.spawn(async move {
             let mut mismatch = std::pin::pin!(mismatch);
@@ -107,7 +108,7 @@ impl Core {
                     Ok(()) => tokio::select! {
                         biased;
                         error = &mut mismatch => error.to_string(),
-                        changed = metrics.changed() => {
+                        changed = role.changed() => {
                             gone = changed.is_err();
                             continue;
                         }
