@@ -20,6 +20,8 @@ const BYTES_MAX: usize = 1024 * 1024;
 /// A body with fewer and longer frames.
 pub(super) struct Joined<B: Body> {
     body: B,
+    /// The body has server-sent events. The pieces of one share a frame, since simple clients parse each frame by itself.
+    pub(super) has_events: bool,
     /// What followed the last pieces and does not belong to them: trailers, an error, or the end. Boxed, because it
     /// is rarely set.
     next: Option<Box<Next<B>>>,
@@ -29,7 +31,11 @@ type Next<B> = Option<Result<Frame<<B as Body>::Data>, <B as Body>::Error>>;
 
 impl<B: Body> Joined<B> {
     pub(super) fn new(body: B) -> Self {
-        Self { body, next: None }
+        Self {
+            body,
+            has_events: false,
+            next: None,
+        }
     }
 }
 
@@ -46,7 +52,8 @@ where
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Pieces>, B::Error>>> {
         let mut pieces = Pieces::default();
-        while takes_more(&pieces) {
+        let mut is_within_event = false;
+        while takes_more(&pieces, is_within_event) {
             let next = match self.next.take() {
                 Some(next) => *next,
                 None => match Pin::new(&mut self.body).poll_frame(cx) {
@@ -57,7 +64,9 @@ where
             };
             match next {
                 Some(Ok(frame)) if frame.is_data() => {
-                    pieces.push(frame.into_data().unwrap_or_default());
+                    let piece = frame.into_data().unwrap_or_default();
+                    is_within_event = self.has_events && !piece.ends_with(b"\n\n");
+                    pieces.push(piece);
                 }
                 other if !pieces.has_remaining() => {
                     return Poll::Ready(other.map(|next| next.map(|frame| frame.map_data(Pieces::from))));
@@ -83,11 +92,11 @@ where
     }
 }
 
-/// Only frames with large pieces take more of them. Short frames are gathered when they are written, and asking for
+/// Only frames with large pieces or half an event take more. Short frames are gathered when they are written, and asking for
 /// more pieces would cost a follower more than it saves.
-fn takes_more(pieces: &Pieces) -> bool {
+fn takes_more(pieces: &Pieces, is_within_event: bool) -> bool {
     let is_full = pieces.remaining() >= BYTES_MAX || pieces.count() >= PIECES_MAX;
-    !pieces.has_remaining() || (pieces.remaining() >= LARGE && !is_full)
+    !pieces.has_remaining() || ((is_within_event || pieces.remaining() >= LARGE) && !is_full)
 }
 
 #[cfg(test)]

@@ -80,9 +80,14 @@ fn send_head(
             .entry(header::CONTENT_LENGTH)
             .or_insert(length.into());
     }
+    let mut body = Joined::new(body);
+    body.has_events = head
+        .headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|it| it == media::EVENT_STREAM);
     let stream = respond.send_response(Response::from_parts(head, ()), is_empty)?;
     Ok((!is_empty).then(|| Sending {
-        body: Joined::new(body),
+        body,
         stream,
         waiting: None,
         backlog: Backlog::default(),
