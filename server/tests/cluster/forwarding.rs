@@ -5,8 +5,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::read::{ReadLimits, ReadRequest};
+use millrace_api::s2s::{Compression, Reconnect, encode_message};
 use millrace_server_base::error::ServiceError;
+use millrace_server_service::operations::SESSION_WINDOW;
 use millrace_server_service::operations::types::ReadEvent;
+use millrace_testkit::http_client;
 use millrace_wal::fault::{Op, Rule};
 
 use crate::cell::{Cell, PATIENCE, batch, batch_with, from_start, internal, stream};
@@ -158,5 +161,26 @@ async fn a_link_keeps_its_connection_while_many_small_appends_wait() {
         .await
         .unwrap();
     assert_eq!(tail.seq_num, APPENDS + 1);
+    cell.stop_all().await;
+}
+
+/// S2's SDKs limit the bytes in flight, and not the batches.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inputs_beyond_the_window_of_an_s2s_session_wait() {
+    let (cell, name, inputs) = (Cell::start().await, stream("s"), 3 * SESSION_WINDOW as usize);
+    cell.create(0, &name).await;
+    let frame = encode_message(
+        &[batch("x").input().clone()],
+        Compression::None,
+        Reconnect::NotAdvised,
+    );
+    let request = http_client::new()
+        .post(format!("http://{}/v1/streams/s/records", cell.http(0)))
+        .header("s2-basin", cell.basin.to_string())
+        .header("content-type", "s2s/proto")
+        .body(frame.unwrap().concat().repeat(inputs));
+    request.send().await.unwrap().bytes().await.unwrap();
+    let tail = cell.node(0).check_tail(internal(), &cell.basin, &name).await;
+    assert_eq!(tail.unwrap().seq_num, inputs as u64);
     cell.stop_all().await;
 }

@@ -67,7 +67,8 @@ pub async fn run<P: Protocol>(
     protocol: &mut P,
     output: &Output,
 ) -> Result<Option<P::Failure>, Broken> {
-    let (owed, to_deliver) = queue(SESSION_WINDOW as usize);
+    // The oldest input has left the queue while it is awaited.
+    let (owed, to_deliver) = queue(SESSION_WINDOW as usize - 1);
     let mut deliver = pin!(deliver::<P>(frontend, to_deliver, output));
     frontend.revocation().submitting();
     let mut cutoff = OptionFuture::from(frontend.revocation().cutoff().map(rare));
