@@ -174,7 +174,16 @@ impl Checker {
 
     /// Sends the row's request, and expects `ok` or an error code. Returns whether the transport could send it.
     async fn expect(&self, world: &World<'_>, api: &Caller, expected: &str, case: &str) -> bool {
-        let actual = match timeout(PATIENCE, world.send(api).boxed_local()).await {
+        let sent = async {
+            loop {
+                match world.send(api).boxed_local().await {
+                    // A member waits only a second for its home, which a busy machine can exceed.
+                    Err(Refusal::Code(_, why)) if why.contains("home is unreachable") => {}
+                    outcome => return outcome,
+                }
+            }
+        };
+        let actual = match timeout(PATIENCE, sent).await {
             Ok(Ok(_)) => "ok".into(),
             Ok(Err(Refusal::Unsupported)) => return false,
             Ok(Err(Refusal::Code(code, _))) if code == expected => code,

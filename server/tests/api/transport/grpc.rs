@@ -85,7 +85,9 @@ fn refusal(status: Status) -> Refusal {
         }
     };
     let actual = (status.code(), detail.retryable, detail.may_have_happened);
-    assert_eq!(actual, (code, retryable, code == Code::Unknown), "{refusal:?}");
+    let is_in_doubt =
+        code == Code::Unknown || matches!(&refusal, Refusal::Code(name, _) if name == "unavailable");
+    assert_eq!(actual, (code, retryable, is_in_doubt), "{refusal:?}");
     refusal
 }
 
