@@ -175,6 +175,11 @@ impl Admission {
         }
     }
 
+    /// A group must also be small beside the room, or its stream would take more than its share with one permit.
+    pub fn allows_group(&self, cost: Cost) -> bool {
+        cost.fits_a_group() && cost.0 <= self.room.bytes / 8
+    }
+
     /// A permit, if there is room and nothing of the stream waits.
     pub fn at_once(&self, holder: Holder, cost: impl Into<Cost>) -> Option<Permit> {
         let room = self.room_of(holder);

@@ -344,7 +344,9 @@ impl AppendSession {
         let mut cost = Cost::from(&inputs[0].batch);
         let joins = |SessionInput { batch, .. }: &&SessionInput| {
             cost = cost.plus(batch);
-            cost.fits_a_group() && !batch.has_commands() && (!self.is_json || require_json(batch).is_ok())
+            self.shared.admission.allows_group(cost)
+                && !batch.has_commands()
+                && (!self.is_json || require_json(batch).is_ok())
         };
         1 + inputs[1..].iter().take_while(joins).count()
     }
