@@ -861,4 +861,12 @@ mod tests {
         assert_eq!((all.room().free(), other.room().free()), (64 * KIB, 64 * KIB));
         assert!(all.room().shares.lock().streams.is_empty());
     }
+
+    #[test]
+    fn a_group_is_limited_by_its_size_and_by_the_available_memory() {
+        for (memory_kib, largest) in [(64, 8 * KIB), (1024, 32 * KIB)] {
+            assert!(room(memory_kib).allows_group(Cost(largest)));
+            assert!(!room(memory_kib).allows_group(Cost(largest + 1)));
+        }
+    }
 }

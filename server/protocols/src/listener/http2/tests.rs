@@ -240,6 +240,20 @@ async fn unread_small_frames_are_stored_compactly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn small_frames_that_arrive_together_are_joined_in_order() {
+    let mut client = connect().await;
+    client.go.cancel();
+    let frames = [&b"a"[..], b"b", b"c", &[7; 2000], b"d", b"e"];
+    for (path, expected) in [("/count", b"3".to_vec()), ("/echo", frames.concat())] {
+        let (response, mut stream) = client.post(path);
+        for frame in frames {
+            stream.send_data(frame.into(), frame == b"e").unwrap();
+        }
+        assert_eq!(body_of(response).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unread_bodies_give_their_part_of_the_connection_window_back() {
     let mut client = connect().await;
     let mut ignored = Vec::new();
