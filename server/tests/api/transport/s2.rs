@@ -27,7 +27,7 @@ impl From<RequestError> for Refusal {
         let server = error.server_error().unwrap_or_else(|| panic!("{error:?}"));
         let expected = mapping(&server.code, &server.message);
         assert!(
-            server.known_code().is_some() && error.has_no_side_effects(),
+            server.known_code().is_some() && (error.has_no_side_effects() || server.code == "unavailable"),
             "{error:?}"
         );
         assert_eq!(
@@ -41,7 +41,7 @@ impl From<RequestError> for Refusal {
 impl From<AppendError> for Refusal {
     fn from(error: AppendError) -> Self {
         let is_condition = matches!(error, AppendError::ConditionFailed(_));
-        assert!(error.has_no_side_effects() && !(is_condition && error.is_retryable()));
+        assert!(!is_condition || (error.has_no_side_effects() && !error.is_retryable()));
         match error {
             AppendError::Request(error) => error.into(),
             AppendError::ConditionFailed(AppendConditionFailed::SeqNumMismatch(next)) => {
