@@ -666,7 +666,7 @@ table! {
     row pb::OutboxRow;
 }
 
-/// What the keys of all rows of an [account](crate::record::account) begin with.
+/// What the keys of all rows of an [account] begin with.
 pub const ACCOUNT: &[u8] = b"account/";
 
 impl AccountChanges {

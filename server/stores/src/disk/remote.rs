@@ -45,7 +45,7 @@ const UNIT: u64 = 1024;
 /// - Only the caller limits the time.
 /// - Creates share a connection, uploads another, and everything else a third. So no create waits behind a segment or a
 ///   long read. Creates of more than a few MiB together wait for each other, and so do uploads.
-/// - Small creates and deletes of chunks share a fourth, with one [call](WriteStream) for each kind.
+/// - Small creates and deletes of chunks share a fourth, with one call for each kind.
 /// - Objects of more than [`OBJECT_BYTES_MAX`] bytes are refused.
 pub struct RemoteDisk {
     peers: Peers,
