@@ -50,14 +50,16 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
-      - run: make build
+      - run: rustup component add llvm-tools
+      # Each architecture trains on its own runner.
+      - run: dev/scripts/pgo.sh
         env:
           # A faster program, but too slow to link for the default. See docs/internals/benchmarks.md.
           CARGO_PROFILE_RELEASE_LTO: fat
       - uses: actions/upload-artifact@v4
         with:
           name: program-${{ runner.arch }}
-          path: /target/release/stripped
+          path: /target/pgo/stripped
           if-no-files-found: error
 
   build:
