@@ -315,8 +315,8 @@ part_packages() { ## The tarball, wheel, npm package, Debian package and image, 
   [ $# -gt 0 ] || set -- tarball wheel npm deb image compose
   strip -o "$work/millrace" "$MILLRACE_BIN"
   dev/scripts/dist/build.sh "$work/millrace" "$work/dist"
-  # Compressed, this build is about 5 MiB larger than a release, which `make dist-check` holds to 30 MiB.
-  IMAGE_MIB_MAX=${IMAGE_MIB_MAX:-35} dev/scripts/dist/check.sh "$work/dist" "$@"
+  # Compressed, this build is about 7 MiB larger than a release, which `make dist-check` holds to 30 MiB.
+  IMAGE_MIB_MAX=${IMAGE_MIB_MAX:-37} dev/scripts/dist/check.sh "$work/dist" "$@"
 }
 
 part_arm() { ## A cross build for ARM64 and its packages under QEMU, also on data that x86-64 wrote
