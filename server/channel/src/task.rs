@@ -115,7 +115,7 @@ pub struct ChannelTask {
     /// The right to answer reads, tails and failed conditions. Acknowledgements need none, because seals fence a former
     /// owner.
     pub lease: Lease,
-    /// The channel ends when a chunk has waited this long for storage.
+    /// The channel ends when a chunk has waited this long for a store that is not merely full.
     pub stuck_after: Option<Duration>,
     /// When the group was last asked whether the epoch is still the channel's.
     pub confirmed: Option<Instant>,
@@ -270,7 +270,8 @@ impl ChannelTask {
                         tracing::warn!(channel = %self.id, epoch = %self.epoch, %slot, %error, waiting = ?since,
                             "failed to write a chunk; retrying the same chunk");
                     }
-                    if self.stuck_after.is_some_and(|bound| since > bound) {
+                    // In a full store no other node could seal the epoch, so reads and deletions would end too.
+                    if self.stuck_after.is_some_and(|bound| since > bound) && !error.is_full() {
                         return self.end(Ended::Stuck).await;
                     }
                 }

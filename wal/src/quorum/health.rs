@@ -33,9 +33,17 @@ struct State {
     failures: u32,
     /// What the last failure was.
     why: String,
+    /// The last failure was a lack of space.
+    is_full: bool,
     probing: bool,
     next_probe: Option<Instant>,
     next_delete: Option<Instant>,
+}
+
+impl State {
+    fn is_down(&self) -> bool {
+        self.failures >= FAILING_AFTER && !self.is_full
+    }
 }
 
 /// The permission to send one create. Report how it ended, or drop it if the create was given up.
@@ -66,6 +74,11 @@ impl ZoneHealth {
         self.locked(|state| state.failures >= FAILING_AFTER)
     }
 
+    /// Whether it fails for another reason than a lack of space.
+    pub(crate) fn is_down(&self) -> bool {
+        self.locked(|state| state.is_down())
+    }
+
     /// What the last creates failed with; `None` while the zone takes them.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.locked(|state| (state.failures >= FAILING_AFTER).then(|| state.why.clone()))
@@ -89,10 +102,10 @@ impl ZoneHealth {
         })
     }
 
-    /// Whether a delete is worth trying: creates do not fail, and no delete has failed lately.
+    /// Whether a delete is worth trying: the zone is not down, and no delete has failed lately.
     pub(crate) fn may_delete(&self) -> bool {
         let now = Instant::now();
-        self.locked(|state| state.failures < FAILING_AFTER && state.next_delete.is_none_or(|at| at <= now))
+        self.locked(|state| !state.is_down() && state.next_delete.is_none_or(|at| at <= now))
     }
 
     pub(crate) fn delete_failed(&self) {
@@ -173,6 +186,7 @@ impl Admission<'_> {
         self.health.locked(|state| {
             state.failures = state.failures.saturating_add(1);
             state.why = error.to_string();
+            state.is_full = error.is_full();
             state.next_probe = Some(next);
         });
     }

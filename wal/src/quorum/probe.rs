@@ -36,10 +36,11 @@ impl Wal {
             .await;
     }
 
-    /// Whether too many zones refuse creates for any chunk to become durable.
-    pub fn is_unwritable(&self) -> bool {
+    /// Whether too many zones fail for any chunk to become durable. A full zone does not count: it still serves reads and
+    /// deletes, and is as full for every other node.
+    pub fn is_down(&self) -> bool {
         let zones = self.inner.zones.iter();
-        zones.filter(|zone| !zone.health.failing()).count() < self.quorum()
+        zones.filter(|zone| !zone.health.is_down()).count() < self.quorum()
     }
 
     async fn ask(&self, store: &dyn ZoneStore, admission: Admission<'_>, nonce: u128) {

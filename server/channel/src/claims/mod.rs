@@ -8,8 +8,8 @@
 //!   know the incarnation of the newest claim is an old copy.
 //! - A node claims the store before it takes a channel over. Nothing is deleted without a claim that is younger than
 //!   the reason for the deletion. So a snapshot of a directory in use is found out as soon as anything is missing.
-//! - Claims are numbered, and the highest number counts. Whoever made it deletes those below. Nobody deletes the
-//!   highest.
+//! - Claims are numbered, and the highest number counts. Whoever made it deletes those below. The highest is deleted
+//!   only to uncover the `spare` in a full store.
 //! - Without a standard store, a claim counts when a quorum of the replica stores has it.
 //! - Deletions wait for `reader-grace` anyway, so one claim in that time is enough. It costs about six small requests.
 //! - One claim for each start would not do: a snapshot of a running node knows the start, but not what was flushed
@@ -24,6 +24,7 @@
 //! Left out: two processes of which neither has deleted anything. They meet in the WAL ([`recovery`](super::recovery)).
 
 mod judge;
+mod spare;
 #[cfg(test)]
 mod tests;
 mod voters;
@@ -45,6 +46,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::judge::{Verdict, judge};
+use self::spare::{COVER_NUMBER, Spare, cover};
 pub use self::voters::VoterClaims;
 use millrace_server_base::env::Env;
 
@@ -61,6 +63,15 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Before a store is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The same after it was full.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+/// What a claim is renewed for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Any,
+    DeadSegments,
+}
 
 /// Why a claim was not made.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -166,20 +177,31 @@ impl Claims {
     ///
     /// [`ClaimError::OldCopy`] and [`ClaimError::Fenced`] are for good: this process must write and delete nothing more.
     pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
-        self.renew_own(age).await?;
+        self.renew_for(Purpose::Any, age).await
+    }
+
+    async fn renew_for(&self, purpose: Purpose, age: Duration) -> Result<(), ClaimError> {
+        self.renew_own(purpose, age).await?;
         if let Some(voters) = &self.voters {
             voters.wait(age).await;
         }
         Ok(())
     }
 
-    /// Like [`renew`](Self::renew), and returns the proof that deleting chunks and segment objects needs.
+    /// Like [`renew`](Self::renew), and returns the proof that deleting chunks needs.
     pub async fn before_deleting(&self, age: Duration) -> Result<Claimed, ClaimError> {
         self.renew(age).await?;
         Ok(Claimed::after_renewal())
     }
 
-    async fn renew_own(&self, age: Duration) -> Result<(), ClaimError> {
+    /// The same for segment objects, except that one use of the spare claim lasts for as long as the store stays full.
+    /// A copy of the directory from that time can then miss records that were deleted, trimmed or expired later.
+    pub async fn before_deleting_segments(&self, age: Duration) -> Result<Claimed, ClaimError> {
+        self.renew_for(Purpose::DeadSegments, age).await?;
+        Ok(Claimed::after_renewal())
+    }
+
+    async fn renew_own(&self, purpose: Purpose, age: Duration) -> Result<(), ClaimError> {
         let Some(shared) = &self.shared else { return Ok(()) };
         if let Some(error @ ClaimError::Fenced(_)) = shared.lost.borrow().clone() {
             return Err(error);
@@ -193,22 +215,26 @@ impl Claims {
         if is_enough() {
             return Ok(());
         }
-        let _making = shared.making.lock().await;
-        if is_enough() {
-            return Ok(());
-        }
-        let now = Instant::now();
-        match shared.claim().await {
-            Ok(()) => {
-                shared.begun.send_replace(Some(now));
-                Ok(())
+        loop {
+            let making = shared.making.lock().await;
+            if is_enough() {
+                return Ok(());
             }
-            Err(error) => {
-                if let ClaimError::OldCopy(_) | ClaimError::Fenced(_) = error {
-                    shared.lost.send_replace(Some(error.clone()));
+            match shared.try_renew(purpose).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {
+                    tracing::info!("failed to write this node's claim because the store is full; will retry")
                 }
-                Err(error)
+                Err(error) => {
+                    if let ClaimError::OldCopy(_) | ClaimError::Fenced(_) = error {
+                        shared.lost.send_replace(Some(error.clone()));
+                    }
+                    return Err(error);
+                }
             }
+            // A caller with another purpose may not have to wait.
+            drop(making);
+            sleep(FULL_PAUSE).await;
         }
     }
 
@@ -244,6 +270,22 @@ impl Claims {
 }
 
 impl Shared {
+    /// `false` if the store is full, and the spare claim does not help.
+    async fn try_renew(&self, purpose: Purpose) -> Result<bool, ClaimError> {
+        let (now, has_claimed) = (Instant::now(), self.begun.borrow().is_some());
+        match self.claim().await {
+            Err(ClaimError::Store(error)) if error.is_full() && !has_claimed => return Ok(false),
+            Err(ClaimError::Store(error)) if error.is_full() => match self.use_spare().await? {
+                Spare::Used => {}
+                Spare::UsedBefore => return Ok(purpose == Purpose::DeadSegments),
+                Spare::Missing => return Ok(false),
+            },
+            claimed => claimed?,
+        }
+        self.begun.send_replace(Some(now));
+        Ok(true)
+    }
+
     /// Makes one claim, with an incarnation of its own.
     async fn claim(&self) -> Result<(), ClaimError> {
         let incarnation = Incarnation(self.env.random_u128());
@@ -266,7 +308,12 @@ impl Shared {
                 Verdict::Newest { incarnations, .. }
                     if incarnations.iter().filter(|it| **it == incarnation).count() >= quorum =>
                 {
-                    delete(&stores, seen).await;
+                    if let ([store], [seen]) = (&stores[..], &seen[..]) {
+                        // After a failure, the next claim tries again.
+                        let _ = timeout(ANSWER_TIMEOUT, self.keep_only_spare(&**store, &seen.older)).await;
+                    } else {
+                        delete(&stores, seen).await;
+                    }
                     return Ok(());
                 }
                 Verdict::Newest { number, incarnations } => {
@@ -279,7 +326,7 @@ impl Shared {
                             .try_for_each(|incarnation| known.remember(incarnation))
                     })
                     .await?;
-                    number + 1
+                    number.max(COVER_NUMBER) + 1
                 }
             };
             let claim = Claim {
@@ -386,7 +433,7 @@ async fn look(store: &dyn ZoneStore, node: NodeId) -> Result<Seen, StoreError> {
     let newest = Claim::decode(&bytes)?;
     if newest.key() == key {
         Ok(Seen {
-            newest: Some(newest),
+            newest: Some(newest).filter(|it| *it != cover(node)),
             older,
         })
     } else {
@@ -427,7 +474,9 @@ where
 /// Waits before the stores are asked again. Fails if that cannot help.
 async fn pause(why: Option<StoreError>, stores: usize) -> Result<(), ClaimError> {
     match why {
-        Some(error) if stores == 1 && !error.retryable() => return Err(ClaimError::Store(error)),
+        Some(error) if stores == 1 && (!error.retryable() || error.is_full()) => {
+            return Err(ClaimError::Store(error));
+        }
         Some(error) => tracing::info!(%error, "failed to write this node's claim to the store; will retry"),
         None => {}
     }

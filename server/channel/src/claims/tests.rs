@@ -40,7 +40,11 @@ async fn the_directory_that_was_used_last_goes_on_and_every_other_copy_is_refuse
     let empty = tempfile::tempdir().unwrap();
     assert!(is_old_copy(claims(empty.path(), &store).renew(ANY_AGE).await));
     claims(second.path(), &store).renew(ANY_AGE).await.unwrap();
-    assert_eq!(keys(&memory).await.len(), 1, "only the newest claim is kept");
+    assert_eq!(
+        keys(&memory).await.len(),
+        3,
+        "the newest claim, the spare and its cover"
+    );
 }
 
 #[tokio::test]
@@ -115,4 +119,50 @@ async fn the_newest_claim_is_found_on_the_last_page() {
     let seen = look(&store, node).await.unwrap();
     assert_eq!(seen.newest, Some(claims[4]));
     assert_eq!(seen.older, keys(&store).await[..4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_takes_no_write_is_claimed_by_deleting_and_refuses_earlier_copies() {
+    let faults = Faults::new(1);
+    let store: [Arc<dyn ZoneStore>; 1] = [Arc::new(FaultStore::new(
+        Arc::new(MemoryStore::new()),
+        faults.clone(),
+    ))];
+    let directory = tempfile::tempdir().unwrap();
+    let (own, patience) = (claims(directory.path(), &store), Duration::from_secs(60));
+    for _ in 0..2 {
+        own.renew(Duration::ZERO).await.unwrap();
+        let copied = copy(directory.path());
+        faults.add(Rule::new(Fault::Refuse(StoreError::Full("quota".into()))).op(Op::Create));
+        let other = claims(copied.path(), &store);
+        assert!(
+            timeout(patience, other.renew(ANY_AGE)).await.is_err(),
+            "a start cannot use the spare"
+        );
+        timeout(patience, own.before_deleting(Duration::ZERO))
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(is_old_copy(other.renew(ANY_AGE).await));
+        check_stopped(NodeId(1), directory.path(), &store).await.unwrap();
+        let (chunks, segments) = tokio::join!(
+            timeout(patience, own.before_deleting(Duration::ZERO)),
+            timeout(patience / 2, own.before_deleting_segments(Duration::ZERO))
+        );
+        assert!(chunks.is_err(), "chunks wait for a new claim");
+        segments.unwrap().unwrap();
+        faults.heal();
+    }
+}
+
+#[tokio::test]
+async fn a_directory_goes_on_after_an_operator_has_deleted_its_claim() {
+    let memory = Arc::new(MemoryStore::new());
+    let store: [Arc<dyn ZoneStore>; 1] = [memory.clone()];
+    let directory = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        claims(directory.path(), &store).renew(ANY_AGE).await.unwrap();
+        let newest = keys(&memory).await.pop().unwrap();
+        memory.delete(&millrace_wal::unproven(&newest)).await.unwrap();
+    }
 }

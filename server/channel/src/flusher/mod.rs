@@ -242,7 +242,10 @@ impl Flusher {
         let mut pause = PAUSE_MIN;
         let (began, mut failing) = (Instant::now(), None);
         while let Err(error) = self.to.store.upload(&key, &object.payload).await {
-            if began.elapsed() >= FAILING_AFTER {
+            if error.is_full() {
+                // Another node would do no better.
+                failing = None;
+            } else if began.elapsed() >= FAILING_AFTER {
                 failing.get_or_insert_with(|| self.failing.token());
             }
             tracing::warn!(key, %error, "failed to write a segment object; will retry");

@@ -29,7 +29,7 @@ pub(super) async fn watch(parts: Parts, registration: Registration) -> Infallibl
             if unserved.intersection(&unserved_before).any(is_of_class) {
                 wal.probe(nonce).await;
             }
-            if !wal.is_unwritable() {
+            if !wal.is_down() {
                 since.remove(&class);
             } else if since.entry(class).or_insert_with(Instant::now).elapsed() >= STUCK_AFTER {
                 // An error: the metadata cannot be read, which ends the node.
