@@ -345,6 +345,14 @@ groups:
           description: Data may not be deleted, compacted or repaired. Read the task's name and error in /readyz.
           runbook: docs/operate/scaling.md#background-tasks
 
+      - alert: MillraceExpiryHeld
+        expr: millrace_condition{job=~".*millrace.*",name="expiry_held"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Streams with a TTL expire late or not at all
+          description: Read which node, store or channel is the cause in /readyz of {{ $labels.instance }}.
+          runbook: docs/operate/troubleshooting.md#expiry-is-held
+
       - alert: MillraceWatchOverflow
         expr: millrace_condition{job=~".*millrace.*",name="watch_overflow"} > 0
         labels: {severity: warning}

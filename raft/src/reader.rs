@@ -14,7 +14,7 @@ use millrace_metadata::error::StoreError;
 use millrace_metadata::query::*;
 use millrace_metadata::record::account::{Account, DirectoryEntry, LocalRevocation, Unreported};
 use millrace_metadata::record::watch::WatchTotals;
-use millrace_metadata::record::{Security, Uptime};
+use millrace_metadata::record::{Security, Uptimes};
 use millrace_metadata::version::Version;
 
 use crate::store::state::{Moment, StateDb};
@@ -100,7 +100,7 @@ impl StateReader {
     }
 
     /// The latest row, without a snapshot: one get.
-    pub fn uptime(&self) -> Result<Option<Uptime>, StoreError> {
+    pub fn uptime(&self) -> Result<Option<Uptimes>, StoreError> {
         View::new(&*self.db).uptime()
     }
 

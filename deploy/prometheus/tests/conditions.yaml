@@ -37,6 +37,7 @@ tests:
       - {series: 'millrace_condition{job="millrace",name="store_lost"}', values: 0x29 1 0x30}
       - {series: 'millrace_condition{job="millrace",name="task_failing"}', values: 0x30 1 0x30}
       - {series: 'millrace_condition{job="millrace",name="watch_overflow"}', values: 0x31 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="expiry_held"}', values: 0x32 1 0x30}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 0m, exp_samples: []}
       - expr: &firing sum by (alertname, severity) (ALERTS{alertstate="firing"})
@@ -135,4 +136,7 @@ tests:
       - expr: *firing
         eval_time: 32m
         exp_samples: [{labels: '{alertname="MillraceWatchOverflow",severity="warning"}', value: 1}]
-      - {expr: ALERTS, eval_time: 33m, exp_samples: []}
+      - expr: *firing
+        eval_time: 33m
+        exp_samples: [{labels: '{alertname="MillraceExpiryHeld",severity="warning"}', value: 1}]
+      - {expr: ALERTS, eval_time: 34m, exp_samples: []}

@@ -16,7 +16,7 @@ use prost_reflect::{
 
 /// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
 /// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 35] = [
+const HINTS: [&str; 40] = [
     "/millrace.peer.v1.Peer/Announce",
     "millrace.admin.v1.BackupCreated.13",
     "millrace.admin.v1.CompareStateRequest.1",
@@ -35,6 +35,9 @@ const HINTS: [&str; 35] = [
     "millrace.peer.v1.Granted.62",
     "millrace.peer.v1.Granted.63",
     "millrace.peer.v1.Granted.64",
+    "millrace.peer.v1.Granted.80",
+    "millrace.peer.v1.Granted.81",
+    "millrace.peer.v1.Granted.82",
     "millrace.peer.v1.HeartbeatRequest.7",
     "millrace.peer.v1.HeartbeatRequest.20",
     "millrace.peer.v1.HeartbeatRequest.51",
@@ -43,6 +46,8 @@ const HINTS: [&str; 35] = [
     "millrace.peer.v1.HeartbeatRequest.61",
     "millrace.peer.v1.HeartbeatRequest.62",
     "millrace.peer.v1.HeartbeatRequest.63",
+    "millrace.peer.v1.HeartbeatRequest.80",
+    "millrace.peer.v1.HeartbeatRequest.81",
     "millrace.peer.v1.LinkRequest.9",
     "millrace.peer.v1.Read.6",
     "millrace.peer.v1.View.3",

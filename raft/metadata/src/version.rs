@@ -124,6 +124,9 @@ features! {
     StreamedDiskWrites since 5,
     /// Streams can be watches.
     Watches since 5,
+
+    /// The metadata records the uptime of each storage class.
+    ClassUptime since 6,
 }
 
 impl Version {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, NodeId};
-use millrace_metadata::record::Period;
+use millrace_metadata::command::RenewStream;
 use millrace_raft::group::{Leadership, Meta};
 use millrace_server_base::clock::{CellClock, MedianClock};
 use millrace_server_base::env::Env;
@@ -26,10 +26,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::conditions::told;
-use crate::disks;
 use crate::handicaps::{Probes, ReplicaWatch, give_way, votes};
 use crate::leader::{Control, limited};
 use crate::ownership::Registration;
+use crate::{disks, uptime};
 
 /// A heartbeat that was not granted is tried again after this part of the interval.
 const RETRIES_PER_BEAT: u32 = 4;
@@ -109,7 +109,9 @@ impl HeartbeatTask {
                 continue;
             }
             let asked = self.lease.ask();
-            let request = self.request(&mut rates, probes, &replica);
+            // Without them, the report shows a backlog.
+            let renewals = self.ttls.overdue_renewals().unwrap_or_default();
+            let request = self.request(&mut rates, probes, &replica, &renewals);
             let tells = draining;
             let answer = tokio::select! {
                 answer = self.ask(whom, request, every * 2) => answer,
@@ -121,6 +123,9 @@ impl HeartbeatTask {
                     // After a suspension the answer is old, and its time would make new records look old.
                     granted.clocks = granted.clocks.filter(|_| self.lease.is_valid());
                     replica.compare(self.meta.applied_index(), granted.applied_index, Instant::now());
+                    if granted.renewed {
+                        self.ttls.renewed_by_leader(&renewals);
+                    }
                     self.act_upon(granted);
                     if self.clock.earlier_ms().is_none() {
                         beats.reset_after(every.min(CLOCK_RETRY));
@@ -212,7 +217,14 @@ impl HeartbeatTask {
         }
     }
 
-    fn request(&self, rates: &mut Rates, probes: &Probes, replica: &ReplicaWatch) -> pb::HeartbeatRequest {
+    fn request(
+        &self,
+        rates: &mut Rates,
+        probes: &Probes,
+        replica: &ReplicaWatch,
+        renewals: &[RenewStream],
+    ) -> pb::HeartbeatRequest {
+        let report = self.ttls.report();
         let handicap = if replica.is_stalled() && !planted(Bug::StalledKeeps) {
             pb::Handicap::ReplicaStalled
         } else if self.flusher.is_failing() {
@@ -257,15 +269,15 @@ impl HeartbeatTask {
             claimed_through: self.voter_claims.as_ref().and_then(VoterClaims::claimed),
             handicap: handicap.into(),
             unreachable: probes.unreachable(),
-            uptime: self
-                .ttls
-                .own_period()
-                .map(|Period { since_ms, until_ms }| pb::Period { since_ms, until_ms }),
+            uptime: report.period.map(uptime::encode_period),
+            availability: Some(uptime::encode_availability(report)),
+            renewals: renewals.iter().map(uptime::encode_renewal).collect(),
             wants_limits: !self.limits.has_file() && !votes(&self.meta, self.meta.node()),
         }
     }
 
     fn act_upon(&self, granted: pb::Granted) {
+        let periods = uptime::decode_periods(&granted);
         self.control.caches().hear(&granted);
         self.lifecycle.hear_tokens_required(granted.tokens_required);
         self.control.hear_workers_wanted(granted.workers_wanted);
@@ -293,9 +305,7 @@ impl HeartbeatTask {
                 later_ms: clocks.later_ms,
             });
         }
-        if let Some(pb::Period { since_ms, until_ms }) = granted.uptime {
-            self.ttls.add_uptime(Period { since_ms, until_ms });
-        }
+        self.ttls.add_uptime(periods, granted.ttl_ms);
         self.holds
             .hear(granted.hold, Duration::from_millis(granted.ttl_ms));
         self.limits.hear(limited::heard(&granted.demands));

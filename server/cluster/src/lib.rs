@@ -19,6 +19,7 @@ pub mod registration;
 #[cfg(test)]
 mod remote_disk_tests;
 pub mod removal;
+mod uptime;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -130,6 +130,14 @@ impl Share {
         Self { index, of }
     }
 
+    /// The first share follows the last.
+    pub fn next(self) -> Self {
+        Self {
+            index: (self.index + 1) % self.of,
+            ..self
+        }
+    }
+
     /// The first stream id of the share, and the first one after it; `None` for the last share.
     pub fn streams(self) -> (StreamId, Option<StreamId>) {
         let at = |index: u64| StreamId(u128::MAX / u128::from(self.of) * u128::from(index));

@@ -146,7 +146,7 @@ impl Running {
     }
 
     /// Ends the node without waiting for its clients or its store.
-    pub(super) async fn kill(self) {
+    pub async fn kill(self) {
         self.ended.abort();
         drop(self.ended.await);
         self.meta.shutdown().await;

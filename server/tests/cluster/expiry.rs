@@ -1,17 +1,26 @@
 //! A TTL measures idleness only, and no single clock deletes anything.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use millrace_api::config::{Patch, StorageClass, StreamConfig};
 use millrace_api::durable::Expiry;
+use millrace_api::id::StreamId;
+use millrace_api::name::BasinName;
+use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream, RenewStream, SetVersion};
+use millrace_metadata::version::Version;
+use millrace_server_base::config::Role;
 use millrace_server_base::ttl::needs_renewal;
+use millrace_server_node::config::{FinalizeAfter, MetadataMode, Settings};
 use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::durable::{Put, Reader, Start};
-use millrace_wal::fault::{Op, Rule};
+use millrace_wal::fault::{Fault, Faults, Op, Rule};
+use millrace_wal::{ChunkId, MemoryStore, StoreError, ZoneStore};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, Running, batch, eventually, stream};
+use crate::cell::{Cell, Running, batch, eventually, internal, stream, with_store};
 
 const MONTH_MS: i64 = 30 * 24 * 3600 * 1000;
 
@@ -20,9 +29,13 @@ async fn wait(secs: u64) {
 }
 
 async fn cell() -> Cell {
-    let cell = Cell::start_with(|mut settings| {
+    cell_with(|settings| settings).await
+}
+
+async fn cell_with(change: fn(Settings) -> Settings) -> Cell {
+    let cell = Cell::start_with(move |mut settings| {
         settings.housekeeping_interval = Some(Duration::from_millis(500));
-        settings
+        change(settings)
     })
     .await;
     cell.finalize().await;
@@ -36,17 +49,20 @@ async fn request(node: &Running) -> Access {
     entrance.authenticate(&head, None).await.unwrap()
 }
 
-async fn create(node: &Running, name: &str, ttl_secs: u64) {
-    let put = Put {
+fn put(ttl_secs: u64) -> Put {
+    Put {
         body: "kept".into(),
         content_type: None,
         expiry: Some(Expiry::TtlSecs(ttl_secs)),
         closes: false,
         fork: None,
-    };
+    }
+}
+
+async fn create(node: &Running, name: &str, ttl_secs: u64) {
     request(node)
         .await
-        .durable_create(&node.basin, &stream(name), put)
+        .durable_create(&node.basin, &stream(name), put(ttl_secs))
         .await
         .unwrap();
 }
@@ -74,6 +90,247 @@ async fn exists(node: &Running, name: &str) -> bool {
         .durable_state(&node.basin, &stream(name))
         .await
         .is_ok()
+}
+
+/// Needs no owner, unlike [`exists`].
+fn is_deleted(node: &Running, name: &str) -> bool {
+    let state = node.meta.state();
+    let streams = state.streams_after(None, 0).unwrap();
+    !streams
+        .iter()
+        .any(|it| it.name == stream(name) && it.deletion.is_none())
+}
+
+fn holdup(node: &Running) -> String {
+    let mut conditions = node.lifecycle.conditions().into_iter();
+    let held = conditions.find(|it| it.rule.name == "expiry_held");
+    held.map(|it| it.why).unwrap_or_default()
+}
+
+async fn lag_secs(node: &Running) -> u64 {
+    node.metric("millrace_ttl_lag_seconds").await.unwrap()
+}
+
+fn refuse_writes(faults: &Faults, error: &StoreError) {
+    for op in [Op::Create, Op::Upload] {
+        faults.add(Rule::new(Fault::Refuse(error.clone())).op(op));
+    }
+}
+
+/// Leaves a chunk that the channel retries.
+async fn fail_to_append(node: &Running, name: &str) {
+    let appended = timeout(Duration::from_secs(1), node.append(&stream(name), &[b"refused"])).await;
+    assert!(!matches!(appended, Ok(Ok(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frontend_that_keeps_failing_postpones_only_the_streams_of_its_clients() {
+    let cell = cell().await;
+    let leader = cell.running(cell.leader().await);
+    for name in ["idle", "used"] {
+        create(leader, name, 3).await;
+    }
+    for _ in 0..7 {
+        let guest = cell.guest(Role::Frontend);
+        let place = guest.place;
+        let frontend = guest.start().await.unwrap();
+        drop(follow(&frontend, "used").await);
+        wait(1).await;
+        cell.wire.isolate(place);
+        wait(9).await;
+        frontend.kill().await;
+    }
+    assert_eq!(
+        ["idle", "used"].map(|name| is_deleted(leader, name)),
+        [true, false]
+    );
+    assert!(
+        holdup(leader).contains("expire late, because node"),
+        "{}",
+        holdup(leader)
+    );
+    cell.wire.heal();
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_stalled_metadata_keeps_its_readers_streams_and_no_others() {
+    let cell = cell().await;
+    let leader = cell.running(cell.leader().await);
+    let guest = cell.guest(Role::Frontend);
+    let address = guest.settings.cluster_addr.unwrap();
+    let frontend = guest.start().await.unwrap();
+    create(leader, "followed", 2).await;
+    let reader = follow(&frontend, "followed").await;
+    cell.wire.deafen(address);
+    create(leader, "idle", 2).await;
+    wait(70).await;
+    assert_eq!(
+        ["idle", "followed"].map(|name| is_deleted(leader, name)),
+        [true, false]
+    );
+    assert!(
+        holdup(leader).contains(&format!("node {}", frontend.meta.node())),
+        "{}",
+        holdup(leader)
+    );
+    cell.wire.heal();
+    drop(reader);
+    frontend.stop().await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_replica_stores_pause_only_the_ttls_of_express_streams() {
+    let cell = cell_with(|settings| {
+        // Two of the three have the faults of `second_zone`.
+        let store = settings.store.clone().unwrap();
+        let zones = ["zone-1", "a/zone-2", "b/zone-2"].map(|zone| format!("{store}/../{zone}"));
+        Settings {
+            express: Some(zones.join(",")),
+            idle_timeout: Some(Duration::from_secs(1)),
+            ..settings
+        }
+    })
+    .await;
+    let leader = cell.running(cell.leader().await);
+    for (name, class) in [
+        ("standard", StorageClass::Standard),
+        ("express", StorageClass::Express),
+    ] {
+        create(leader, name, 10).await;
+        leader
+            .reconfigure(&stream(name), |change| change.storage_class = Patch::Set(class))
+            .await;
+    }
+    wait(4).await;
+    leader.create_as(&stream("written"), StorageClass::Express).await;
+    refuse_writes(&cell.second_zone, &StoreError::Retry("down".into()));
+    fail_to_append(leader, "written").await;
+    wait(70).await;
+    assert_eq!(
+        ["standard", "express"].map(|name| is_deleted(leader, name)),
+        [true, false]
+    );
+    assert!(
+        holdup(leader).starts_with("no Express stream"),
+        "{}",
+        holdup(leader)
+    );
+    cell.second_zone.heal();
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unserved_channel_keeps_its_own_streams_and_no_others() {
+    let mut cell = cell().await;
+    let leader = cell.leader().await;
+    let names: Vec<_> = (0..24).map(|number| number.to_string()).collect();
+    join_all(names.iter().map(|name| create(cell.running(leader), name, 5))).await;
+    let owner = (leader + 1) % 3;
+    let channel = cell.running(owner).channels.owned_epochs()[0].0;
+    let is_on_channel: Vec<_> = names
+        .iter()
+        .map(|name| cell.channel_of(&stream(name)) == Some(channel))
+        .collect();
+    assert!(is_on_channel.contains(&true) && is_on_channel.contains(&false));
+    for node in 0..3 {
+        let is_its_chunk = move |key: &str| ChunkId::parse(key).is_some_and(|it| it.channel == channel);
+        cell.faults(node)
+            .add(Rule::new(Fault::FailBefore).key(is_its_chunk));
+    }
+    cell.nodes[owner].take().unwrap().kill().await;
+    let left = |cell: &Cell| Vec::from_iter(names.iter().map(|name| !is_deleted(cell.running(leader), name)));
+    wait(80).await;
+    assert_eq!(left(&cell), is_on_channel);
+    (0..3).for_each(|node| cell.faults(node).heal());
+    eventually("the channel is served", async || {
+        !cell
+            .meta(leader)
+            .state()
+            .channel(channel)
+            .unwrap()
+            .unwrap()
+            .is_unserved()
+    })
+    .await;
+    wait(10).await;
+    assert_eq!(left(&cell), is_on_channel, "their clients have time to return");
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failing_store_pauses_ttls_and_a_full_one_is_freed_by_them() {
+    for error in [StoreError::Retry("down".into()), StoreError::Full("quota".into())] {
+        let (store, faults) = (Arc::new(MemoryStore::new()), Faults::new(1));
+        let node = Running::in_memory(with_store(store.clone(), &faults), |settings| {
+            settings.flush_interval = Some(Duration::from_secs(1));
+            settings.housekeeping_interval = Some(Duration::from_secs(1));
+            settings.reader_grace = Some(Duration::from_secs(1));
+        })
+        .await;
+        // Each has an object of its own, and needs a claim of its own.
+        for (name, ttl_secs) in [("first", 10), ("second", 20)] {
+            create(&node, name, ttl_secs).await;
+            wait(2).await;
+        }
+        let segments = async || store.list("segments/", None, 9).await.unwrap().len();
+        assert_eq!((segments().await, lag_secs(&node).await), (2, 0));
+        node.create(&stream("written")).await.unwrap();
+        refuse_writes(&faults, &error);
+        fail_to_append(&node, "written").await;
+        wait(65).await;
+        if error.is_full() {
+            assert_eq!(
+                (segments().await, lag_secs(&node).await, holdup(&node)),
+                (0, 0, String::new())
+            );
+        } else {
+            assert!(!is_deleted(&node, "first") && lag_secs(&node).await > 60);
+            assert!(
+                holdup(&node).ends_with("this node cannot write to the store"),
+                "{}",
+                holdup(&node)
+            );
+        }
+        faults.heal();
+        node.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_keeps_its_channels_in_a_full_bucket_and_frees_it() {
+    let cell = cell_with(|settings| Settings {
+        reader_grace: Some(Duration::from_secs(1)),
+        ..settings
+    })
+    .await;
+    let node = cell.running(0);
+    let names: Vec<_> = (0..6).map(|number| number.to_string()).collect();
+    join_all(names.iter().map(|name| create(node, name, 20))).await;
+    wait(3).await;
+    let segments = async || cell.store().list("segments/", None, 99).await.unwrap().len();
+    assert_ne!(segments().await, 0);
+    (0..3).for_each(|node| refuse_writes(cell.faults(node), &StoreError::Full("quota".into())));
+    join_all(names.iter().map(|name| fail_to_append(node, name))).await;
+    wait(40).await;
+    assert_eq!(segments().await, 0);
+    (0..3).for_each(|node| cell.faults(node).heal());
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn uptime_of_every_kind_is_recorded_without_a_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |_| ()).await;
+    create(&node, "s", 3600).await;
+    wait(125).await;
+    let recorded = node.meta.state().uptime().unwrap().unwrap();
+    let since_ms = node.record(&stream("s")).created_at_ms;
+    for uptime in [recorded.full, recorded.standard, recorded.express] {
+        assert!(uptime.until_ms() > since_ms + 100_000 && uptime.downtime_ms(since_ms) < 1000);
+    }
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -238,5 +495,126 @@ async fn a_renewal_is_not_due_again_at_once_but_in_time_for_a_lagging_clock() {
             assert!(needs_renewal(&record, record.deadline_ms.unwrap() - ttl_ms - 300));
         }
     }
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_answer_that_the_basin_is_missing_is_no_outage() {
+    let cell = cell_with(|settings| Settings {
+        lease_ttl: Some(Duration::from_secs(12)),
+        ..settings
+    })
+    .await;
+    let guest = cell.guest(Role::Frontend);
+    let place = guest.place;
+    let mut frontend = guest.start().await.unwrap();
+    frontend.basin = BasinName::new("missing-basin").unwrap();
+    wait(2).await;
+    let since_ms = || frontend.frontend.ttls.report().period.unwrap().since_ms;
+    let (before_ms, name) = (since_ms(), stream("s"));
+    cell.wire.isolate(place);
+    let (appended, ()) = tokio::join!(frontend.append(&name, &[b"lost"]), async {
+        wait(2).await;
+        cell.wire.heal();
+    });
+    appended.unwrap_err();
+    wait(1).await;
+    assert_eq!(since_ms(), before_ms);
+    frontend.stop().await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_refusal_of_a_creation_is_no_outage() {
+    let faults = Faults::new(1);
+    let node = Running::in_memory(with_store(Arc::new(MemoryStore::new()), &faults), |settings| {
+        settings.store = Some("s3://bucket".into());
+        settings.metadata = Some(MetadataMode::Store);
+    })
+    .await;
+    wait(1).await;
+    let since_ms = || node.frontend.ttls.report().period.unwrap().since_ms;
+    let (before_ms, name, access) = (since_ms(), stream("s"), request(&node).await);
+    let gate = faults.stall(Rule::default().op(Op::Create), false);
+    let create = async {
+        gate.reached(1).await;
+        access.durable_create(&node.basin, &name, put(1)).await
+    };
+    let (deleted, created, ()) = tokio::join!(
+        node.frontend.delete_basin(internal(), &node.basin),
+        create,
+        async {
+            wait(2).await;
+            gate.open();
+        }
+    );
+    assert!(deleted.is_ok() && created.is_err());
+    wait(1).await;
+    assert_eq!(since_ms(), before_ms);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_renewals_below_version_5_leave_room_for_other_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |settings| {
+        settings.finalize_after = Some(FinalizeAfter(None))
+    })
+    .await;
+    let version = Version(4);
+    node.meta.propose(SetVersion { version }).await.unwrap();
+    let renewal = |id| RenewStream {
+        stream: StreamId(id),
+        now_ms: 1,
+    };
+    let (before, ttls) = (node.meta.applied_index(), &node.frontend.ttls);
+    // Unconstrained, so that all are queued at once.
+    let renewals = tokio::task::unconstrained(join_all((0..1000).map(|id| ttls.renew(renewal(id)))));
+    let (renewed, ahead) = tokio::join!(renewals, async {
+        node.meta.wait_applied(before + 1).await.unwrap();
+        node.meta.propose(SetVersion { version }).await.unwrap();
+        node.meta.applied_index() - before
+    });
+    assert!(renewed.iter().all(Result::is_ok));
+    assert!(ahead < 500, "{ahead} entries");
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_creation_without_its_first_append_is_deleted_as_abandoned() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |settings| {
+        settings.housekeeping_interval = Some(Duration::from_secs(1));
+    })
+    .await;
+    create(&node, "finished", 3600).await;
+    let finished = node.record(&stream("finished"));
+    let unfinished = CreateDurableStream {
+        create: CreateStream {
+            basin: node.basin.clone(),
+            name: stream("unfinished"),
+            id: StreamId(1),
+            config: StreamConfig::default(),
+            class_name: None,
+            mode: CreateMode::Ensure,
+            now_ms: finished.created_at_ms,
+        },
+        settings: finished.durable_settings().into_owned(),
+        most: None,
+        channel: None,
+        replaces: None,
+        start: 0,
+        cipher: None,
+    };
+    node.meta.propose(unfinished).await.unwrap();
+    wait(25).await;
+    assert_eq!(
+        ["finished", "unfinished"].map(|name| is_deleted(&node, name)),
+        [false, true]
+    );
+    let deleted = node
+        .metric(r#"millrace_deletions_total{cause="abandoned"}"#)
+        .await;
+    assert_eq!(deleted, Some(1));
     node.stop().await;
 }

@@ -1,5 +1,5 @@
-//! The earliest time at which a stream has been idle for its TTL. Time counts as idle whenever that is in doubt, so of
-//! all outages only those without a running majority are credited.
+//! The earliest time at which a stream has been idle for its TTL. Time counts as idle whenever that is in doubt, so
+//! only two kinds of outage are credited: no running majority, and up to a margin the failure of a single node.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,6 +12,10 @@ const GRACE_FACTOR: u32 = 5;
 const GRACE_MAX: Duration = Duration::from_secs(30);
 /// The cluster may measure an outage as this much shorter.
 const UNNOTICED: Duration = Duration::from_secs(1);
+/// No silent node is given up sooner: the shortest lease, less a heartbeat.
+const FAILOVER: Duration = Duration::from_millis(1500);
+/// Single nodes postpone an expiry by at least this much, if they fail for long enough.
+const MARGIN: Duration = Duration::from_secs(40);
 /// A node that was cut off has registered again after this.
 const REJOINS_WITHIN: Duration = Duration::from_secs(3);
 
@@ -28,11 +32,28 @@ pub struct Use {
 pub struct Availability {
     noted: Duration,
     outages: Vec<Range<Duration>>,
+    /// Of a node that had served, until it ran again or may have been given up.
+    failures: Vec<(u64, Range<Duration>)>,
     /// By node: when requests may not have reached it, or the leader may have expired it.
     absences: BTreeMap<u64, Vec<Range<Duration>>>,
 }
 
 impl Availability {
+    /// Records the nodes that are off or paused. Call it before [`note`](Self::note).
+    pub fn note_failed(&mut self, now: Duration, failed: impl IntoIterator<Item = u64>) {
+        let since = self.noted;
+        for node in failed {
+            let absence = self.absences.get(&node).and_then(|all| all.last());
+            if absence.is_none_or(|it| it.end < since) {
+                self.failures.push((node, since..since));
+            }
+            let mut failures = self.failures.iter_mut();
+            if let Some((_, time)) = failures.find(|(of, time)| *of == node && time.end == since) {
+                time.end = now.min(time.start + FAILOVER);
+            }
+        }
+    }
+
     /// Records the time since the last call.
     pub fn note(&mut self, now: Duration, has_majority: bool, absent: impl IntoIterator<Item = u64>) {
         let since = std::mem::replace(&mut self.noted, now);
@@ -63,16 +84,32 @@ impl Availability {
     }
 
     fn after_idling(&self, since: Duration, ttl: Duration) -> Duration {
-        let mut expiry = since + ttl;
-        for outage in &self.outages {
-            if outage.end > since && outage.start < expiry {
-                let length = outage.end - outage.start.max(since);
-                let grace = (length.saturating_sub(UNNOTICED) * GRACE_FACTOR).min(GRACE_MAX);
-                expiry = expiry.max(outage.end + grace);
-            }
-        }
-        expiry
+        let failures = self.failures.iter().map(|(_, time)| time);
+        let mut all: Vec<_> = failures
+            .filter(|it| !it.is_empty())
+            .chain(&self.outages)
+            .collect();
+        all.sort_by_key(|it| it.start);
+        let bounded = postponed(since, ttl, all).min(since + ttl + MARGIN);
+        postponed(since, ttl, &self.outages).max(bounded)
     }
+}
+
+/// `outages` are in the order of their starts.
+fn postponed<'a>(
+    since: Duration,
+    ttl: Duration,
+    outages: impl IntoIterator<Item = &'a Range<Duration>>,
+) -> Duration {
+    let mut expiry = since + ttl;
+    for outage in outages {
+        if outage.end > since && outage.start < expiry {
+            let length = outage.end - outage.start.max(since);
+            let grace = (length.saturating_sub(UNNOTICED) * GRACE_FACTOR).min(GRACE_MAX);
+            expiry = expiry.max(outage.end + grace);
+        }
+    }
+    expiry
 }
 
 fn extend(spans: &mut Vec<Range<Duration>>, span: Range<Duration>) {
@@ -120,5 +157,19 @@ mod tests {
         assert_eq!(expiry(&disturbed(2..5, false), 0..1, Presence::Exists), 15);
         assert_eq!(expiry(&disturbed(2..50, false), 0..1, Presence::Exists), 80);
         assert_eq!(expiry(&disturbed(5..50, false), 0..1, Presence::Exists), 4);
+    }
+
+    #[test]
+    fn a_failing_node_postpones_an_expiry_by_its_failover_and_grace_up_to_the_margin() {
+        // From second 2 on, so many nodes fail for good, one each second.
+        for (nodes, expiry_secs) in [(1, 6), (60, 44)] {
+            let mut availability = Availability::default();
+            for second in 1..70 {
+                let (now, failed) = (Duration::from_secs(second), 3..=second.min(2 + nodes));
+                availability.note_failed(now, failed.clone());
+                availability.note(now, true, failed);
+            }
+            assert_eq!(expiry(&availability, 0..1, Presence::Exists), expiry_secs);
+        }
     }
 }

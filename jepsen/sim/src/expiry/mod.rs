@@ -53,9 +53,12 @@ impl Watchers {
         let absent = members
             .iter()
             .filter(|node| !node.takes_requests() || faults.may_cut_off(node.number));
-        self.availability
-            .borrow_mut()
-            .note(now, has_majority, absent.map(|node| node.number));
+        let failed = members
+            .iter()
+            .filter(|node| !node.is_on() || faults.is_paused(node.number));
+        let mut availability = self.availability.borrow_mut();
+        availability.note_failed(now, failed.map(|node| node.number));
+        availability.note(now, has_majority, absent.map(|node| node.number));
     }
 
     pub async fn run(&self, stop: &watch::Receiver<bool>) {

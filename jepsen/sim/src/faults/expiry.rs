@@ -61,6 +61,12 @@ impl Drawing<'_> {
 }
 
 impl Faults {
+    pub fn is_paused(&self, node: u64) -> bool {
+        self.installed
+            .iter()
+            .any(|fault| fault.kind == Kind::Pause && fault.node == node)
+    }
+
     /// Whether a fault may now keep requests from reaching the node, or its heartbeats from reaching the leader.
     pub fn may_cut_off(&self, node: u64) -> bool {
         self.installed.iter().any(|fault| match fault.kind {

@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::{DecodeError, Proto, from_proto, strictly};
 use crate::pb::{self, durable_settings};
-use crate::record::{DurableSettings, ForkRequest, Period, ProducerEntry, Producers, Uptime};
+use crate::record::{DurableSettings, ForkRequest, Period, ProducerEntry, Producers, Uptime, Uptimes};
 
 messages! {
     DurableSettings = pb::DurableSettings { content_type, expiry, tags, fork, has_first_append };
@@ -15,7 +15,17 @@ messages! {
     ProducerEntry = pb::producers::Entry { key, epoch, first_seq, last_seq, end };
     Producers = pb::Producers { entries, forgotten, stream_seq };
     Tags = durable_settings::Tags { inherited, own };
-    Uptime = pb::Uptime { periods };
+    Uptimes = pb::Uptime { full as periods, standard, express };
+}
+
+impl Proto<Vec<pb::uptime::Period>> for Uptime {
+    fn to_proto(&self) -> Vec<pb::uptime::Period> {
+        self.periods.to_proto()
+    }
+
+    fn from_proto(periods: Vec<pb::uptime::Period>) -> Result<Self, DecodeError> {
+        from_proto(periods).map(|periods| Self { periods })
+    }
 }
 
 oneof! {
@@ -28,7 +38,7 @@ oneof! {
 required! {
     DurableSettings = pb::DurableSettings, "stream settings";
     Tags = durable_settings::Tags, "tags";
-    Uptime = pb::Uptime, "uptime";
+    Uptimes = pb::Uptime, "uptime";
 }
 
 impl Producers {

@@ -6,7 +6,7 @@ use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::position::SeqNum;
 
 use super::CreateStream;
-use crate::record::{DurableSettings, Uptime};
+use crate::record::{DurableSettings, Uptimes};
 
 /// Most streams that a fork can descend from. One deletion may have to release them all.
 pub const FORK_DEPTH_MAX: usize = 1000;
@@ -61,7 +61,7 @@ pub struct RenewStreams {
 /// Replaces the recorded uptime. A late copy loses some, which only postpones expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetUptime {
-    pub uptime: Uptime,
+    pub uptime: Uptimes,
 }
 
 /// Marks a stream as deleting if it has [expired](crate::record::StreamRecord::expires_at_ms) at `now_ms`.

@@ -5,7 +5,7 @@ use millrace_api::name::ClassName;
 
 use super::{
     BeginImport, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, DeactivateStream,
-    DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream,
+    DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream, SetUptime,
 };
 use crate::version::{Feature, Version};
 
@@ -89,6 +89,16 @@ impl BeginImport {
 impl EndImport {
     pub fn fields_need(&self) -> Version {
         needed_if(Feature::DurableStreams, self.durable.is_some())
+    }
+}
+
+impl SetUptime {
+    pub fn fields_need(&self) -> Version {
+        let by_class = [&self.uptime.standard, &self.uptime.express];
+        needed_if(
+            Feature::ClassUptime,
+            by_class.iter().any(|it| !it.periods.is_empty()),
+        )
     }
 }
 

@@ -233,7 +233,7 @@ commands! {
     ExpireStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetProducers in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     RenewStreams in BatchedRenewals => (), Response::Done => ();
-    SetUptime in RecordedUptime => (), Response::Done => ();
+    SetUptime in RecordedUptime and SetUptime::fields_need => (), Response::Done => ();
     ExpireRecords in BatchedEndings => (), Response::Done => ();
     DeleteDueStreams in BatchedEndings => StreamsMarked, Response::StreamsMarked(reply) => reply;
     CloseStreamlets in BatchedEndings => (), Response::Done => ();

@@ -36,7 +36,7 @@ pub use self::producers::{PRODUCERS_MAX, ProducerEntry, Producers};
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::Security;
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
-pub use self::uptime::{Period, Uptime};
+pub use self::uptime::{Period, Uptime, Uptimes};
 
 /// An entry's place in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -31,6 +31,34 @@ pub struct Uptime {
     pub periods: Vec<Period>,
 }
 
+/// Every kind of uptime.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Uptimes {
+    /// Every node could serve every stream.
+    pub full: Uptime,
+    /// Streams of the class could be used through some node. Recorded from version 6 on.
+    pub standard: Uptime,
+    pub express: Uptime,
+}
+
+impl Uptimes {
+    /// [`Uptime::followed_by`] for each kind. One without a recent period stays as it is.
+    pub fn updated(self, recent: &Self) -> Self {
+        let update = |known: Uptime, recent: &Uptime| {
+            if recent.periods.is_empty() {
+                known
+            } else {
+                known.followed_by(recent)
+            }
+        };
+        Self {
+            full: update(self.full, &recent.full),
+            standard: update(self.standard, &recent.standard),
+            express: update(self.express, &recent.express),
+        }
+    }
+}
+
 impl Uptime {
     /// The end of the last period, or 0.
     pub fn until_ms(&self) -> u64 {
@@ -119,6 +147,19 @@ mod tests {
         assert_eq!(
             uptime(&[(10, 20), (900, 905)]).followed_by(&uptime(&[(30, 40)])),
             right
+        );
+    }
+
+    #[test]
+    fn an_outage_of_one_class_does_not_erase_its_recorded_uptime() {
+        let of = |standard: &[_], express: &[_]| Uptimes {
+            full: Uptime::default(),
+            standard: uptime(standard),
+            express: uptime(express),
+        };
+        assert_eq!(
+            of(&[(10, 20)], &[(10, 15)]).updated(&of(&[(30, 40)], &[])),
+            of(&[(10, 20), (30, 40)], &[(10, 15)])
         );
     }
 

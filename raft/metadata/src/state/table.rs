@@ -230,7 +230,7 @@ table! {
 }
 table! {
     /// Has a row from version 5 on, in clusters that have had a stream with a TTL.
-    UptimeTable in System: () => Uptime;
+    UptimeTable in System: () => Uptimes;
     key () => UPTIME.to_vec(), _bytes => Ok(());
     row pb::Uptime;
 }

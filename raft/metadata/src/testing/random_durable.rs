@@ -7,7 +7,7 @@ use millrace_api::id::*;
 use millrace_metadata::command::*;
 use millrace_metadata::query::View;
 use millrace_metadata::record::{ForkRequest, Producers, StreamRecord};
-use millrace_metadata::record::{Period, Uptime};
+use millrace_metadata::record::{Period, Uptime, Uptimes};
 use millrace_metadata::state::kv::Read;
 use millrace_metadata::state::table::{ProducerChanges, StreamProducers};
 use proptest::option::{of, weighted};
@@ -49,7 +49,7 @@ pub fn commands() -> BoxedStrategy<Command> {
             proptest::collection::vec(renewal(), 0..4).prop_map(|streams| RenewStreams { streams }.into()),
             (1u64..9).prop_map(|since_ms| {
                 let periods = vec![Period { since_ms, until_ms: 10 }];
-                SetUptime { uptime: Uptime { periods } }.into()
+                SetUptime { uptime: Uptimes { full: Uptime { periods }, ..Uptimes::default() } }.into()
             }),
         ],
         1 => (id(), 0u64..30_000).prop_map(|(stream, now_ms)| ExpireStream { stream, now_ms }.into()),

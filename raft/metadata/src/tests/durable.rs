@@ -7,10 +7,11 @@ use millrace_api::id::*;
 use crate::command::*;
 use crate::record::Fencing;
 use crate::refused::Refused;
+use crate::testing::churn::deletion;
 use crate::testing::durable::{begin_fork, create, finish};
 use crate::testing::harness::*;
 use crate::testing::random::check;
-use crate::version::Version;
+use crate::version::{VERSION_MAX, Version};
 
 fn active(name: &str, id: u128) -> CreateDurableStream {
     CreateDurableStream {
@@ -249,6 +250,37 @@ fn of_a_renewal_and_an_expiry_the_first_in_the_log_wins() {
     assert!(model.expires(1, 14_000));
     assert_eq!(model.by_id(1), expired);
     assert_eq!((model.due(), model.awaiting_purge()), (vec![], vec![1]));
+}
+
+#[test]
+fn every_deadline_is_checked_again_alone_and_in_a_batch() {
+    let ttl = |command| expiring(command, Expiry::TtlSecs(5));
+    let dated = |command| expiring(command, Expiry::AtMs(9000));
+    // The deadline after a use at 3000.
+    let kinds = [
+        (ttl(active("s", 1)), 9000),
+        (ttl(create("s", 1)), 9000),
+        (dated(active("s", 1)), 9000),
+        (dated(create("s", 1)), 9000),
+        (begin_fork("s", 1), 25_000),
+    ];
+    for ((command, at_ms), is_batched) in kinds.iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+        let mut model = model();
+        model.ok(SetVersion { version: VERSION_MAX });
+        model.ok(command.clone());
+        let stream = StreamId(1);
+        model.ok(RenewStreams {
+            streams: vec![RenewStream { stream, now_ms: 3000 }],
+        });
+        for now_ms in [at_ms - 1, *at_ms] {
+            if is_batched {
+                model.ok(deletion(&[stream], now_ms));
+            } else {
+                model.expires(1, now_ms);
+            }
+            assert_eq!(model.by_id(1).deletion.is_some(), now_ms == *at_ms, "{command:?}");
+        }
+    }
 }
 
 #[test]

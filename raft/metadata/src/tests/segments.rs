@@ -280,6 +280,21 @@ fn a_stream_knows_since_when_it_is_empty() {
 }
 
 #[test]
+fn an_active_stream_without_flushed_records_is_not_deleted_as_empty() {
+    let mut model = Model::with_active(&[1]);
+    let config = StreamConfig {
+        delete_on_empty_min_age_secs: Some(2),
+        ..Default::default()
+    };
+    set_config(&mut model, config);
+    let (stream, now_ms) = (StreamId(1), u64::MAX);
+    assert_eq!(
+        model.refused(DeleteEmptyStream { stream, now_ms }),
+        Refused::NotEmpty
+    );
+}
+
+#[test]
 fn an_empty_stream_is_deleted_after_its_time_and_no_other_is() {
     let delete = |now_ms| DeleteEmptyStream {
         stream: StreamId(1),

@@ -1,9 +1,10 @@
 use millrace_api::access::{Expiry, Scope};
 use millrace_api::name::AccessTokenId;
 
-use crate::command::{InstallRootToken, IssueToken, RevokeToken};
+use crate::command::{ForgetExpiredTokens, InstallRootToken, IssueToken, RevokeToken, SetVersion};
 use crate::record::AccessTokenRecord;
 use crate::testing::harness::Model;
+use crate::version::Version;
 
 pub fn token(id: &str, secret: u8) -> AccessTokenRecord {
     AccessTokenRecord {
@@ -114,4 +115,17 @@ fn a_root_token_that_was_revoked_does_not_come_back() {
     );
     model.ok(install(3, false));
     assert_eq!(valid(&model), Some(4));
+}
+
+#[test]
+fn a_token_is_forgotten_at_its_expiry_and_not_before() {
+    let mut model = Model::default();
+    model.ok(SetVersion { version: Version(3) });
+    for token in [until(5, token("a", 1)), until(6, token("b", 2)), token("c", 3)] {
+        model.ok(issue(token));
+    }
+    for (now_ms, left) in [(4999, 3), (5000, 2), (u64::MAX, 1)] {
+        model.ok(ForgetExpiredTokens { now_ms });
+        assert_eq!(ids(&model).len(), left, "at {now_ms}");
+    }
 }

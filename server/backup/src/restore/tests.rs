@@ -290,6 +290,15 @@ async fn a_restored_cell_has_every_segment_and_nothing_of_the_old_nodes() {
 }
 
 #[tokio::test]
+async fn a_clock_that_is_behind_the_backup_starts_no_empty_timer_in_the_past() {
+    let mut case = Case::new().await;
+    case.manifest.began_ms = 2 * Env::system().now_ms();
+    let filled = case.restore(&case.on_store(), None).await.unwrap();
+    let empty = filled.rows.reader().stream_by_id(StreamId(1)).unwrap().unwrap();
+    assert_eq!(empty.empty_since_ms, Some(case.manifest.began_ms));
+}
+
+#[tokio::test]
 async fn a_closing_channel_is_restored_open_and_a_retired_one_stays_retired() {
     let mut case = Case::new().await;
     let retired = case.cell.close_beside_retired().await;

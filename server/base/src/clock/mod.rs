@@ -6,7 +6,7 @@
 //! - In a cluster the median of the voters' clocks counts. They send their time with their heartbeats, and the leader
 //!   answers with the bounds that a majority of them supports. One wrong clock of three deletes nothing early.
 //! - A node without a cluster uses its own clock, and what that would show if nobody had set it since the start. It
-//!   remembers when it was set (`past`).
+//!   remembers when it was set, and doubts a long time between two runs for an hour (`past`).
 //! - Where two clocks disagree and nobody knows which is right, segments are stamped by the later, and their records
 //!   deleted by the earlier.
 //! - Records themselves get the time that goes on best from the one before, and at first the earlier: the timestamps of a
@@ -163,12 +163,21 @@ impl CellClock {
     /// The time by which something goes at this age: [`CellClock::earlier_ms`], and earlier if some of it looks older
     /// than it is.
     pub fn time_for_age(&self, age_ms: u64) -> Option<u64> {
-        let now_ms = self.earlier_ms()?;
+        let now_ms = self.time_for_deadline(self.earlier_ms()?.saturating_sub(age_ms))?;
         let horizon_ms = now_ms.checked_sub(age_ms);
         match (&self.past, horizon_ms) {
             (Some(past), Some(horizon_ms)) => Some(past.settled(horizon_ms).saturating_add(age_ms)),
             _ => Some(now_ms),
         }
+    }
+
+    /// The time that ends something which was made at `created_ms` or later: [`CellClock::earlier_ms`], and earlier if
+    /// the clock may have jumped since.
+    pub fn time_for_deadline(&self, created_ms: u64) -> Option<u64> {
+        let (now_ms, unset_ms) = (self.earlier_ms()?, self.heard()?.clocks.earlier_ms);
+        let past = self.past.as_ref().filter(|past| created_ms < past.started_ms);
+        let undoubted_ms = past.and_then(|past| past.undoubted_ms(unset_ms));
+        Some(undoubted_ms.map_or(now_ms, |ms| ms.min(now_ms)))
     }
 
     /// The time for stamps of segments, by which their records are deleted later.
@@ -384,9 +393,44 @@ mod tests {
     fn started(machine: &Arc<Machine>, file: &Path, day: u64) -> CellClock {
         machine.set(day);
         let clock = CellClock::alone_with(machine.clone(), file.to_owned());
-        machine.pass(1000);
+        machine.pass(past::DOUBT_MS);
         clock.note();
         clock
+    }
+
+    #[test]
+    fn a_start_with_the_clock_ahead_ages_nothing_until_the_node_has_run_for_an_hour() {
+        const AGE: u64 = 7 * DAY_MS;
+        let (dir, machine) = (tempfile::tempdir().unwrap(), Machine::new());
+        let file = dir.path().join("clock");
+        let stamped_ms = started(&machine, &file, 100).later_ms();
+        machine.set(130);
+        // Restarts neither end the doubt nor prolong it.
+        for is_doubted in [true, true, false] {
+            let clock = CellClock::alone_with(machine.clone(), file.clone());
+            let started_ms = machine.now_ms();
+            machine.pass(past::DOUBT_MS * 2 / 5);
+            clock.note();
+            for now_ms in [clock.time_for_age(AGE), clock.time_for_deadline(stamped_ms)] {
+                assert_eq!(now_ms.unwrap() < stamped_ms + DAY_MS, is_doubted);
+            }
+            let of_new_data = [clock.time_for_age(1000), clock.time_for_deadline(started_ms)];
+            assert_eq!(of_new_data, [Some(machine.now_ms()); 2]);
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_corrected_within_the_hour_leaves_no_trace() {
+        let (dir, machine) = (tempfile::tempdir().unwrap(), Machine::new());
+        let file = dir.path().join("clock");
+        started(&machine, &file, 100);
+        machine.set(130);
+        CellClock::alone_with(machine.clone(), file.clone()).note();
+        let clock = started(&machine, &file, 100);
+        assert_eq!(
+            (clock.later_ms(), clock.time_for_age(DAY_MS)),
+            (machine.now_ms(), Some(machine.now_ms()))
+        );
     }
 
     #[test]

@@ -3,12 +3,16 @@
 //! ```text
 //! seen 1766200000000                              when the node looked at its clock for the last time
 //! leap 1764000000000 1766199000000 2073600000     from when until when stamps were too early, and by how much at most
+//! waited 120000                                   how long the node has run since a jump that it still doubts
 //! ```
 //!
 //! A machine without a battery starts with the time at which it was switched off, or with one of decades ago, until
 //! somebody sets its clock. So the time does not go back behind `seen`. When the clock leaps ahead, what was stamped since
 //! the start looks older than it is, and would for good. So the next processes are told. Where the clock had been right,
 //! and is wrong now, records stay too long.
+//!
+//! A start long after `seen` may be a clock that is ahead. Until the node has run for [`DOUBT_MS`], which gives a time
+//! server or an operator the time to correct it, older data ages as if the node had never been stopped.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,6 +24,16 @@ use super::APART_MAX_MS;
 
 /// Starts with a clock that was set later; of more, the oldest are forgotten.
 const LEAPS_MAX: usize = 1000;
+/// A longer time between two runs is doubted, for as long.
+pub const DOUBT_MS: u64 = 3_600_000;
+
+/// The contents of the file.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Saved {
+    seen_ms: u64,
+    leaps: Vec<Leap>,
+    waited_ms: Option<u64>,
+}
 
 /// What was stamped `from_ms` or later, and before `until_ms`, may be younger by `by_ms` than it looks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,12 +66,18 @@ pub struct Past {
     leaps: Vec<Leap>,
     /// Of this one, which goes by what the clock would show without it.
     own_leap: Mutex<Option<Leap>>,
+    /// Set if the time since `seen_ms` is doubted: for how long earlier processes have done that.
+    waited_ms: Option<u64>,
 }
 
 impl Past {
     /// Reads the file. What cannot be read is not known.
     pub fn open(file: PathBuf, own_ms: u64) -> Self {
-        let (seen_ms, leaps) = match read(&file) {
+        let Saved {
+            seen_ms,
+            leaps,
+            waited_ms,
+        } = match read(&file) {
             Ok(known) => known,
             Err(error) => {
                 tracing::warn!(file = %file.display(), %error,
@@ -73,13 +93,34 @@ impl Past {
                  continues from the last saved value"
             );
         }
+        let is_doubted = seen_ms > 0 && own_ms > seen_ms + DOUBT_MS;
+        if is_doubted {
+            tracing::info!(
+                ahead_ms = own_ms - seen_ms,
+                "the system clock is much later than when this node last ran; in case it is wrong, that time \
+                 counts toward retention and expiry only after an hour of running"
+            );
+        }
         Self {
+            waited_ms: is_doubted.then(|| waited_ms.unwrap_or(0)),
             file,
             seen_ms,
             started_ms: own_ms.max(seen_ms),
             leaps,
             own_leap: Mutex::default(),
         }
+    }
+
+    /// While the time between the last run and this one is doubted: the time without it. `unset_ms` is what the clock
+    /// would show if nobody had set it since the start.
+    pub fn undoubted_ms(&self, unset_ms: u64) -> Option<u64> {
+        self.waited_until(unset_ms)?;
+        Some(self.seen_ms + unset_ms.saturating_sub(self.started_ms))
+    }
+
+    fn waited_until(&self, unset_ms: u64) -> Option<u64> {
+        let waited_ms = self.waited_ms? + unset_ms.saturating_sub(self.started_ms);
+        (waited_ms < DOUBT_MS).then_some(waited_ms)
     }
 
     /// Whether the clock has stepped ahead since the last [`note`](Self::note).
@@ -103,8 +144,14 @@ impl Past {
         }
         let all: Vec<Leap> = self.leaps.iter().copied().chain(*own_leap).collect();
         let kept = &all[all.len().saturating_sub(LEAPS_MAX)..];
-        let seen_ms = own_ms.min(unset_ms).max(self.seen_ms);
-        write_durably(&self.file, encode(seen_ms, kept).as_bytes())
+        let saved = Saved {
+            seen_ms: own_ms
+                .min(self.undoubted_ms(unset_ms).unwrap_or(unset_ms))
+                .max(self.seen_ms),
+            leaps: kept.to_vec(),
+            waited_ms: self.waited_until(unset_ms),
+        };
+        write_durably(&self.file, encode(&saved).as_bytes())
     }
 
     /// Until when everything is as old as something that was stamped at `horizon_ms` looks.
@@ -114,7 +161,7 @@ impl Past {
     }
 }
 
-fn read(file: &Path) -> io::Result<(u64, Vec<Leap>)> {
+fn read(file: &Path) -> io::Result<Saved> {
     match std::fs::read_to_string(file) {
         Ok(text) => decode(&text).ok_or_else(|| io::Error::other("the file is corrupt")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Default::default()),
@@ -122,16 +169,22 @@ fn read(file: &Path) -> io::Result<(u64, Vec<Leap>)> {
     }
 }
 
-fn encode(seen_ms: u64, leaps: &[Leap]) -> String {
-    let lines = leaps
+fn encode(saved: &Saved) -> String {
+    let lines = saved
+        .leaps
         .iter()
         .map(|leap| format!("leap {} {} {}\n", leap.from_ms, leap.until_ms, leap.by_ms));
-    std::iter::once(format!("seen {seen_ms}\n"))
+    std::iter::once(format!("seen {}\n", saved.seen_ms))
         .chain(lines)
+        .chain(saved.waited_ms.map(|ms| format!("waited {ms}\n")))
         .collect()
 }
 
-fn decode(text: &str) -> Option<(u64, Vec<Leap>)> {
+fn decode(text: &str) -> Option<Saved> {
+    let (text, waited_ms) = match text.split_once("waited ") {
+        Some((text, waited)) => (text, Some(waited.trim_end().parse().ok()?)),
+        None => (text, None),
+    };
     let mut lines = text.lines();
     let seen_ms = lines.next()?.strip_prefix("seen ")?.parse().ok()?;
     let leap = |line: &str| {
@@ -142,7 +195,11 @@ fn decode(text: &str) -> Option<(u64, Vec<Leap>)> {
             by_ms: times.next()?.ok()?,
         })
     };
-    Some((seen_ms, lines.map(leap).collect::<Option<_>>()?))
+    Some(Saved {
+        seen_ms,
+        leaps: lines.map(leap).collect::<Option<_>>()?,
+        waited_ms,
+    })
 }
 
 #[cfg(test)]
@@ -169,10 +226,16 @@ mod tests {
             until_ms,
             by_ms,
         };
-        let leaps = vec![leap(5, 9, 3), leap(12, 100, 70)];
-        let text = encode(7, &leaps);
-        assert_eq!(text, "seen 7\nleap 5 9 3\nleap 12 100 70\n");
-        assert_eq!(decode(&text), Some((7, leaps)));
+        for (waited_ms, last_line) in [(None, ""), (Some(4), "waited 4\n")] {
+            let saved = Saved {
+                seen_ms: 7,
+                leaps: vec![leap(5, 9, 3), leap(12, 100, 70)],
+                waited_ms,
+            };
+            let text = encode(&saved);
+            assert_eq!(text, format!("seen 7\nleap 5 9 3\nleap 12 100 70\n{last_line}"));
+            assert_eq!(decode(&text), Some(saved));
+        }
         for damaged in ["", "seen\n", "seen 7\nleap 5 9\n", "\0\0\0"] {
             assert_eq!(decode(damaged), None, "{damaged:?}");
         }

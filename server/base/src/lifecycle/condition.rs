@@ -154,6 +154,9 @@ pub static TASK_FAILING: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// A node, store or channel has been pausing or delaying the expiry of streams with a TTL. Its duration is part of what
+/// is seen.
+pub static EXPIRY_HELD: Rule = rule("expiry_held", Level::WARN, 0, Unready::Never, Status::Remark);
 /// The outbox of a watch has recently dropped events.
 pub static WATCH_OVERFLOW: Rule = rule("watch_overflow", Level::WARN, 0, Unready::Never, Status::Remark);
 /// A member's leader cannot mirror the account or report to its home.
@@ -251,7 +254,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 39] = [
+pub static RULES: [&Rule; 40] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -272,6 +275,7 @@ pub static RULES: [&Rule; 39] = [
     &CHANNEL_UNSERVED,
     &TASK_UNASSIGNED,
     &TASK_FAILING,
+    &EXPIRY_HELD,
     &WATCH_OVERFLOW,
     &HOME_UNREACHABLE,
     &LOCATION_UNREACHABLE,

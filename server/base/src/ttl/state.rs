@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
-use millrace_metadata::record::{Period, Uptime};
+use millrace_metadata::record::{Period, Uptimes};
+
+use super::meter::{FailingStores, Periods, Report};
 
 /// After a longer pause between ticks, requests may be waiting unread in sockets.
 pub const STALL_MAX: Duration = Duration::from_secs(1);
@@ -13,6 +15,19 @@ pub const STALL_MAX: Duration = Duration::from_secs(1);
 const CLOCK_STEP_MAX_MS: u64 = 300;
 /// Streams that stay in use are renewed far enough ahead to keep to this rate.
 const RENEWALS_PER_SEC: u64 = 1000;
+/// A use that has not been committed for this long is sent with the heartbeats, for the leader to commit.
+pub const RELAY_AFTER_MS: u64 = 5_000;
+/// After this long, it stops every kind of uptime.
+pub const BACKLOG_MS: u64 = 15_000;
+
+/// What a node can do for clients at the moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Availability {
+    pub is_serving: bool,
+    /// Every channel is served, and those of this node can be written.
+    pub has_all_channels: bool,
+    pub failing: FailingStores,
+}
 
 #[derive(Default)]
 pub struct State {
@@ -24,9 +39,13 @@ pub struct State {
     arrivals: BTreeMap<u64, usize>,
     /// Cluster time and boot time. `None` after an interruption.
     last_tick: Option<(u64, Duration)>,
-    pub period: Option<Period>,
+    period: Option<Period>,
+    /// At the last tick, and the cluster time of that.
+    availability: (Availability, u64),
     /// Of the cluster, since this process started.
-    pub uptime: Uptime,
+    pub uptime: Uptimes,
+    /// How long the cluster takes to replace a silent node. 0 on a standalone node.
+    pub lease_ms: u64,
     pub has_seen_ttl: bool,
 }
 
@@ -116,7 +135,8 @@ impl State {
     }
 
     /// Extends the period up to the oldest uncommitted use, or begins a new one.
-    pub fn tick(&mut self, now_ms: u64, boot: Duration, can_serve: bool) -> Period {
+    pub fn tick(&mut self, now_ms: u64, boot: Duration, availability: Availability) -> Period {
+        self.availability = (availability, now_ms);
         let is_continuous = self.last_tick.take().is_some_and(|(last_ms, last_boot)| {
             let passed = boot.saturating_sub(last_boot);
             passed <= STALL_MAX && now_ms.abs_diff(last_ms + passed.as_millis() as u64) <= CLOCK_STEP_MAX_MS
@@ -125,7 +145,7 @@ impl State {
             since_ms: now_ms,
             until_ms: now_ms,
         });
-        if !can_serve {
+        if !(availability.is_serving && availability.has_all_channels) {
             return period;
         }
         if !is_continuous {
@@ -140,6 +160,35 @@ impl State {
             .fold(now_ms, u64::min);
         self.last_tick = Some((now_ms, boot));
         *self.period.insert(period)
+    }
+
+    pub fn report(&self, now_ms: u64) -> Report {
+        let (availability, ticked_ms) = self.availability;
+        let is_ticking = now_ms.saturating_sub(ticked_ms) <= STALL_MAX.as_millis() as u64;
+        let oldest = self.schedule.first();
+        Report {
+            period: self.period,
+            is_serving: availability.is_serving && is_ticking,
+            has_backlog: oldest.is_some_and(|(due_ms, _)| now_ms.saturating_sub(*due_ms) > BACKLOG_MS),
+            failing: availability.failing,
+        }
+    }
+
+    pub fn add_uptime(&mut self, periods: Periods) {
+        let Uptimes {
+            full,
+            standard,
+            express,
+        } = &mut self.uptime;
+        for (uptime, period) in [
+            (full, periods.full),
+            (standard, periods.standard),
+            (express, periods.express),
+        ] {
+            if let Some(period) = period {
+                uptime.add(period);
+            }
+        }
     }
 
     /// After the clock was set back, uses that began in its future are due now.
@@ -160,7 +209,12 @@ mod tests {
     const STREAM: StreamId = StreamId(1);
 
     fn tick_at(state: &mut State, now_ms: u64, boot_ms: u64, can_serve: bool) -> (u64, u64) {
-        let period = state.tick(now_ms, Duration::from_millis(boot_ms), can_serve);
+        let availability = Availability {
+            is_serving: true,
+            has_all_channels: can_serve,
+            failing: FailingStores::default(),
+        };
+        let period = state.tick(now_ms, Duration::from_millis(boot_ms), availability);
         (period.since_ms, period.until_ms)
     }
 
@@ -223,6 +277,18 @@ mod tests {
             state.renewal_ms(StreamId(9999), 30_000),
             Some(30_000),
             "a short use gains nothing"
+        );
+    }
+
+    #[test]
+    fn a_report_shows_a_backlog_and_a_stall_without_a_tick() {
+        let mut state = State::default();
+        state.hold(STREAM, 0, 0);
+        until(&mut state, 0);
+        assert_eq!([1000, 1001].map(|ms| state.report(ms).is_serving), [true, false]);
+        assert_eq!(
+            [BACKLOG_MS, BACKLOG_MS + 1].map(|ms| state.report(ms).has_backlog),
+            [false, true]
         );
     }
 }

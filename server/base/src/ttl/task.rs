@@ -3,19 +3,21 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::StreamId;
+use millrace_api::id::{Incarnation, StreamId};
 use millrace_metadata::command::{BULK_STREAMS_MAX, RenewStream, RenewStreams, SetUptime};
 use millrace_metadata::error::StoreError;
+use millrace_metadata::record::Uptimes;
 use millrace_metadata::refused::Refused;
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::group::Role;
+use millrace_raft::group::{Meta, Role};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::{Awaited, Ttls, renewal_due_ms};
+use super::state::RELAY_AFTER_MS;
+use super::{Availability, Awaited, LivingNode, Ttls, renewal_due_ms};
 use crate::env::Env;
 use crate::lifecycle::Lifecycle;
 
@@ -24,6 +26,8 @@ const TICK: Duration = Duration::from_millis(100);
 const RENEWALS_PER_TICK: usize = 4 * BULK_STREAMS_MAX;
 /// Batches in flight for waiting requests. They fit into one write of the Raft log.
 const AWAITED_BATCHES_MAX: usize = 64;
+/// Below version 5 each renewal is an entry. A node has at most this many in the queue, ahead of other commands.
+const SINGLE_RENEWALS_MAX: usize = 64;
 /// A crash of all nodes counts up to this much earlier uptime as an outage.
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -33,13 +37,13 @@ pub struct TtlTask {
 }
 
 impl TtlTask {
-    /// Runs until it is dropped. `can_serve` says whether clients can currently use their streams.
+    /// Runs until it is dropped. `availability` need not consider the lifecycle.
     pub async fn run(
         self,
         env: Env,
         lifecycle: Lifecycle,
         in_cluster: bool,
-        mut can_serve: impl FnMut() -> bool,
+        availability: impl Fn() -> Availability,
     ) {
         let Self { ttls, mut queue } = self;
         let batches = stream::poll_fn(move |cx| queue.poll_recv(cx)).ready_chunks(BULK_STREAMS_MAX);
@@ -49,14 +53,12 @@ impl TtlTask {
         let ticks = async {
             lifecycle.readied().await;
             loop {
-                let can_serve = lifecycle.is_ready() && can_serve();
-                let period = ttls
-                    .0
-                    .state
-                    .lock()
-                    .tick(ttls.now_ms(), env.ambient.boot(), can_serve);
+                let mut availability = availability();
+                availability.is_serving &= lifecycle.is_ready();
+                let now_ms = ttls.now_ms();
+                ttls.0.state.lock().tick(now_ms, env.ambient.boot(), availability);
                 if !in_cluster {
-                    ttls.add_uptime(period);
+                    ttls.meter_alone(now_ms);
                 }
                 sleep(TICK).await;
             }
@@ -80,11 +82,69 @@ impl TtlTask {
                 ttls.record_uptime(in_cluster).await;
             }
         };
-        tokio::join!(awaited, ticks, renewals, records);
+        tokio::join!(awaited, ticks, renewals, records, ttls.hold_unserved(in_cluster));
     }
 }
 
+/// Commits up to `BULK_STREAMS_MAX` renewals, at any cluster version.
+pub async fn commit_renewals(meta: &Meta, streams: Vec<RenewStream>) -> Result<(), MetaError> {
+    if meta.version()?.has(Feature::BatchedRenewals) {
+        return meta.propose(RenewStreams { streams }).await;
+    }
+    let commit = |renewal: RenewStream| async move {
+        match meta.propose(renewal).await {
+            Ok(_) | Err(MetaError::Refused(Refused::StreamGone)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    };
+    let renewals = stream::iter(streams).map(Ok::<_, MetaError>);
+    renewals
+        .try_for_each_concurrent(SINGLE_RENEWALS_MAX, commit)
+        .await
+}
+
 impl Ttls {
+    fn meter_alone(&self, now_ms: u64) {
+        // An error ends the node.
+        let Ok(channels) = self.0.meta.state().cached_channels() else {
+            return;
+        };
+        let node = LivingNode {
+            node: self.0.meta.node(),
+            incarnation: Incarnation::NONE,
+            heard: Some((self.report(), Duration::ZERO)),
+            address: "",
+        };
+        let periods = self
+            .0
+            .meter
+            .lock()
+            .observe(&[node], &channels, now_ms, Instant::now());
+        self.add_uptime(periods, 0);
+    }
+
+    /// The renewals that this node has failed to commit for a while, for the leader to commit.
+    pub fn overdue_renewals(&self) -> Result<Vec<RenewStream>, StoreError> {
+        self.renewals_due(self.now_ms().saturating_sub(RELAY_AFTER_MS))
+    }
+
+    /// The leader has committed these. This node's metadata may never show that.
+    pub fn renewed_by_leader(&self, renewals: &[RenewStream]) {
+        let mut state = self.0.state.lock();
+        for renewal in renewals {
+            state.covered(renewal.stream, renewal.now_ms + 1);
+        }
+    }
+
+    fn renewals_due(&self, by_ms: u64) -> Result<Vec<RenewStream>, StoreError> {
+        let due = self.0.state.lock().due(by_ms, RENEWALS_PER_TICK);
+        let mut renewals = Vec::new();
+        for stream in due {
+            renewals.extend(self.refresh(stream)?);
+        }
+        Ok(renewals)
+    }
+
     async fn renew_awaited(&self, batch: Vec<Awaited>) {
         let (renewals, waiting): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         // After a failure the background renewal retries, and logs the error.
@@ -96,11 +156,7 @@ impl Ttls {
     }
 
     async fn renew_due(&self) -> Result<(), MetaError> {
-        let due = self.0.state.lock().due(self.now_ms(), RENEWALS_PER_TICK);
-        let mut renewals = Vec::new();
-        for stream in due {
-            renewals.extend(self.refresh(stream)?);
-        }
+        let renewals = self.renewals_due(self.now_ms())?;
         let commits: Vec<_> = renewals
             .chunks(BULK_STREAMS_MAX)
             .map(|batch| self.commit(batch))
@@ -135,18 +191,13 @@ impl Ttls {
     }
 
     async fn commit(&self, renewals: &[RenewStream]) -> Result<(), MetaError> {
-        let (meta, streams) = (&self.0.meta, renewals.to_vec());
-        let committed = if meta.version()?.has(Feature::BatchedRenewals) {
-            meta.propose(RenewStreams { streams }).await
+        let is_batched = self.0.meta.version()?.has(Feature::BatchedRenewals);
+        let _turn = if is_batched {
+            None
         } else {
-            let each = streams.into_iter().map(|renewal| async move {
-                match meta.propose(renewal).await {
-                    Ok(_) | Err(MetaError::Refused(Refused::StreamGone)) => Ok(()),
-                    Err(error) => Err(error),
-                }
-            });
-            try_join_all(each).await.map(drop)
+            Some(self.0.single_renewals.lock().await)
         };
+        let committed = commit_renewals(&self.0.meta, renewals.to_vec()).await;
         committed.inspect_err(|_| self.0.state.lock().interrupt())
     }
 
@@ -157,16 +208,27 @@ impl Ttls {
         }
     }
 
+    /// Whether this node does what only one node of a cluster has to.
+    pub(super) fn is_responsible(&self, in_cluster: bool) -> bool {
+        !in_cluster || self.0.meta.metrics().role == Role::Leader
+    }
+
     async fn try_record_uptime(&self, in_cluster: bool) -> Result<(), MetaError> {
         let meta = &self.0.meta;
-        let recorded = meta.state().uptime()?;
+        let (recorded, version) = (meta.state().uptime()?, meta.version()?);
         let is_responsible = match recorded {
-            Some(_) => !in_cluster || meta.metrics().role == Role::Leader,
+            Some(_) => self.is_responsible(in_cluster),
             None => self.0.state.lock().has_seen_ttl,
         };
-        let recent = self.0.state.lock().uptime.clone();
-        if is_responsible && !recent.periods.is_empty() && meta.version()?.has(Feature::RecordedUptime) {
-            let uptime = recorded.unwrap_or_default().followed_by(&recent);
+        let mut recent = self.0.state.lock().uptime.clone();
+        if !version.has(Feature::ClassUptime) {
+            recent = Uptimes {
+                full: recent.full,
+                ..Uptimes::default()
+            };
+        }
+        if is_responsible && recent != Uptimes::default() && version.has(Feature::RecordedUptime) {
+            let uptime = recorded.unwrap_or_default().updated(&recent);
             meta.propose(SetUptime { uptime }).await?;
         }
         Ok(())

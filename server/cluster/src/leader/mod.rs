@@ -39,6 +39,7 @@ use millrace_raft::group::{Meta, Role};
 use millrace_server_base::config::{BalanceConfig, LeaseTiming};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
+use millrace_server_base::ttl::Meter;
 use millrace_server_channel::peer::pb::{self, heartbeat_response::Answer};
 use millrace_server_channel::peer::serve::Heartbeats;
 use parking_lot::{Mutex, MutexGuard};
@@ -51,6 +52,7 @@ use self::scaling::Pace;
 use self::sidelines::{Said, Sidelines};
 use crate::caches::Caches;
 use crate::handicaps::votes;
+use crate::uptime::encode_period;
 
 /// Heartbeats, and looks at the channels, in the time of a lease.
 const TICKS_PER_TTL: u32 = 6;
@@ -101,7 +103,7 @@ struct Term {
     /// As [`balance`] last decided.
     spare: Option<pb::SpareChannels>,
     sidelines: Sidelines,
-    stability: time::Stability,
+    uptime: Meter,
 }
 
 /// A node's last heartbeat.
@@ -127,6 +129,7 @@ struct Report {
     handicap: pb::Handicap,
     unreachable: Vec<u64>,
     uptime: Option<pb::Period>,
+    availability: Option<pb::Availability>,
 }
 
 impl Report {
@@ -148,6 +151,7 @@ impl Report {
             handicap: request.handicap(),
             unreachable: request.unreachable.clone(),
             uptime: request.uptime,
+            availability: request.availability,
         }
     }
 
@@ -257,7 +261,7 @@ impl Control {
                 pace: None,
                 spare: None,
                 sidelines: Sidelines::default(),
-                stability: time::Stability::default(),
+                uptime: Meter::new(self.patience()),
             });
         }
         true
@@ -440,6 +444,7 @@ impl Control {
         let Some(number) = self.term().as_ref().map(|term| term.number) else {
             return Ok(not_leader(meta));
         };
+        let renewed = self.renew_for_node(&request.renewals).await;
         // A linearizable read would not do: on a former leader, the new one would answer it.
         if !planted(Bug::GrantUnconfirmed) {
             meta.confirm_leadership().await?;
@@ -464,7 +469,7 @@ impl Control {
         let before = term.reports.insert(node, Report::new(request, now));
         let before = before.filter(|before| now.duration_since(before.at) < self.patience());
         if before.is_none() {
-            term.stability.interrupt();
+            term.uptime.interrupt();
         }
         // A node that was silent may have no assignment. It would give back the channels that it still owns.
         let as_before = before.is_some_and(|before| before.places_as(&term.reports[&node]));
@@ -475,7 +480,9 @@ impl Control {
         let mut living = meta.state().nodes()?;
         living.retain(|node| !node.expired);
         let clocks = term.clocks(meta, &living, now);
-        let uptime = clocks.and_then(|clocks| term.uptime(&living, clocks.later_ms, now));
+        let channels = meta.state().cached_channels()?;
+        let uptime = clocks.map(|clocks| term.observe_uptime(&living, &channels, clocks.later_ms, now));
+        let uptime = uptime.unwrap_or_default();
         let others = term.reports.iter().filter(|(other, _)| **other != node);
         let others = others.filter(|(_, report)| now.duration_since(report.at) < self.patience());
         let others = others.filter(|_| !planted(Bug::RateUnshared));
@@ -491,7 +498,10 @@ impl Control {
         Ok(Answer::Granted(pb::Granted {
             caches,
             caches_complete,
-            uptime,
+            uptime: uptime.full.map(encode_period),
+            standard_uptime: uptime.standard.map(encode_period),
+            express_uptime: uptime.express.map(encode_period),
+            renewed,
             ttl_ms: u64::try_from(self.shared.timing.ttl.as_millis()).unwrap_or(u64::MAX),
             wanted: wanted.map(|channel| channel.0).collect(),
             loads: term

@@ -8,6 +8,7 @@
 //! - Ages are judged by [`CellClock`], never by the clock of one node alone.
 //! - A round reads only the streams that the stream index lists as due. An entry stays until its work is done, so what
 //!   fails is tried again in the next round. Until the index is complete, a round walks over all streams.
+//! - A node also serves what is long overdue in the next share, whose node may keep crashing or have stalled metadata.
 //! - Expired access tokens are removed in the same rounds.
 
 mod batch;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use millrace_api::id::{NodeId, StreamId};
 use millrace_metadata::command::{BULK_STREAMS_MAX, ForgetExpiredTokens};
-use millrace_metadata::query::{StreamRecord, TrimmedSegment};
+use millrace_metadata::query::{Due, StreamRecord, TrimmedSegment};
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -45,6 +46,9 @@ const PAGE: usize = if cfg!(test) { 2 } else { 512 };
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// Pages of mostly trimmed streams in one round. Those that the compaction declines stay listed.
 const TRIMMED_PAGES: usize = 4;
+/// A stream is overdue after this many rounds, but not before [`OVERDUE_MIN`].
+const OVERDUE_ROUNDS: u32 = 3;
+const OVERDUE_MIN: Duration = Duration::from_secs(30);
 /// Commands that remove expired tokens in one round.
 const TOKEN_STEPS: usize = 100;
 
@@ -116,13 +120,15 @@ impl Retention {
         let Some(now_ms) = self.clock.earlier_ms().filter(|_| !shares.is_empty()) else {
             return Ok(0);
         };
+        let overdue = self.interval.saturating_mul(OVERDUE_ROUNDS).max(OVERDUE_MIN);
+        let overdue_ms = now_ms.saturating_sub(u64::try_from(overdue.as_millis()).unwrap_or(u64::MAX));
         let (mut after, mut read) = (None, 0);
         loop {
             let page = self.meta.state().due_streams(now_ms, after, PAGE)?;
             let Some(last) = page.last() else { return Ok(read) };
             after = Some(*last);
             let mut own = Vec::new();
-            for due in page.iter().filter(|due| is_among(due.stream, shares)) {
+            for due in page.iter().filter(|due| is_served(due, shares, overdue_ms)) {
                 read += 1;
                 own.extend(self.live_stream(due.stream)?);
             }
@@ -177,7 +183,7 @@ impl Retention {
     }
 
     async fn forget_expired_tokens(&self) -> Result<(), MetaError> {
-        let Some(now_ms) = self.clock.time_for_age(0) else {
+        let Some(now_ms) = self.clock.time_for_deadline(0) else {
             return Ok(());
         };
         if !self.meta.version()?.has(Feature::TokenCleanup) {
@@ -243,6 +249,11 @@ impl Retention {
     fn untold(&self) -> MutexGuard<'_, BTreeSet<StreamId>> {
         self.untold.lock()
     }
+}
+
+fn is_served(due: &Due, shares: &[Share], overdue_ms: u64) -> bool {
+    let is_in_next = || shares.iter().any(|share| share.next().has_stream(due.stream));
+    is_among(due.stream, shares) || (due.at_ms < overdue_ms && is_in_next())
 }
 
 fn is_among(stream: StreamId, shares: &[Share]) -> bool {

@@ -12,12 +12,30 @@ use millrace_metadata::query::{AccessTokenRecord, DurableSettings};
 use millrace_metadata::record::Period;
 use millrace_metadata::version::Version;
 use millrace_server_base::clock::MedianClock;
-use millrace_server_base::env::Env;
+use millrace_server_base::env::{Ambient, Env};
+use millrace_server_base::ttl::Periods;
 use millrace_server_stores::fixture::{Fixture, NODE, STREAM};
 use millrace_wal::ReadRange;
 
 use super::*;
 use crate::trims::Trims;
+
+/// A machine on which no time passes.
+struct Frozen;
+
+impl Ambient for Frozen {
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn boot(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn random_u128(&self) -> u128 {
+        0
+    }
+}
 
 struct Unaudited(Meta);
 
@@ -167,12 +185,76 @@ async fn a_round_deletes_expired_streams_with_or_without_the_index() {
         let deleted = || ids.map(|id| record(&fixture, id).deletion.is_some());
         retention.pass(&Round::default()).await.unwrap();
         assert_eq!(deleted(), [false, false, true, false], "a TTL needs uptime");
-        retention.ttls.add_uptime(Period {
+        let full = Some(Period {
             since_ms: 0,
             until_ms: now_ms,
         });
+        retention.ttls.add_uptime(
+            Periods {
+                full,
+                ..Periods::default()
+            },
+            0,
+        );
         retention.pass(&Round::default()).await.unwrap();
         assert_eq!(deleted(), [true, false, true, false]);
+    }
+}
+
+#[test]
+fn what_another_node_leaves_overdue_is_served_by_one_more_node() {
+    let stream = Share::part(0, 3).streams().0;
+    let servers =
+        |at_ms| [0, 1, 2].map(|index| is_served(&Due { at_ms, stream }, &[Share::part(index, 3)], 100));
+    assert_eq!(servers(100), [true, false, false]);
+    assert_eq!(servers(99), [true, false, true]);
+}
+
+#[tokio::test]
+async fn nothing_is_deleted_by_the_later_of_two_clocks() {
+    let fixture = Fixture::new().await;
+    fixture.flush(1, 1).await;
+    fixture.finalize().await;
+    let empty = fixture.create_streams(1..2, deleted_when_empty_for(1)).await[0];
+    fixture
+        .create_durable(2, "dated", durable::Expiry::AtMs(500), None)
+        .await;
+    let meta = &fixture.cell.meta;
+    let token = AccessTokenRecord {
+        id: AccessTokenId::new("dated").unwrap(),
+        secret_hash: [1; 32],
+        scope: Scope::all(),
+        auto_prefix: false,
+        stream_prefix: String::new(),
+        expires_at: Some(Expiry::parse("1970-01-01T00:00:01Z").unwrap()),
+        issuers: Vec::new(),
+    };
+    let issue = IssueToken {
+        token,
+        now_ms: 1,
+        quotas: Vec::new(),
+    };
+    meta.propose(issue).await.unwrap();
+    let later_ms = Env::system().now_ms();
+    for earlier_ms in [100, later_ms] {
+        let clock = CellClock::among_others(Arc::new(Frozen));
+        // Streams with delete-on-empty wait anyway while the clocks are a minute apart.
+        for later_ms in [earlier_ms + 50_000, later_ms] {
+            clock.hear(MedianClock { earlier_ms, later_ms });
+            let retention = Retention {
+                clock: clock.clone(),
+                ttls: Ttls::new(meta.clone(), clock.clone()).0,
+                ..retention(&fixture)
+            };
+            retention.pass(&Round::default()).await.unwrap();
+        }
+        let deleted = [
+            record(&fixture, STREAM).trim > 0,
+            record(&fixture, empty).deletion.is_some(),
+            record(&fixture, StreamId(2)).deletion.is_some(),
+            !meta.state().has_expired_access_tokens(u64::MAX).unwrap(),
+        ];
+        assert_eq!(deleted, [earlier_ms == later_ms; 4]);
     }
 }
 
@@ -209,20 +291,23 @@ async fn a_disputed_clock_does_not_start_the_delete_on_empty_timer() {
 }
 
 #[tokio::test]
-async fn a_node_reads_only_the_due_streams_of_its_share() {
+async fn a_node_reads_only_its_share_and_what_is_overdue_in_the_next() {
     let fixture = Fixture::new().await;
     fixture.index().await;
     let config = deleted_when_empty_for(1);
     let low = fixture.create_streams(1..2, config).await;
+    let own = fixture
+        .create_streams(u128::MAX / 2..u128::MAX / 2 + 1, config)
+        .await;
     let high = fixture.create_streams(u128::MAX - 1..u128::MAX, config).await;
     let round = Round::default();
     let drops = Drops::new(&fixture.cell.meta, &round);
     let read = retention(&fixture)
-        .serve_due(&[Share::part(1, 2)], &drops)
+        .serve_due(&[Share::part(1, 3)], &drops)
         .await
         .unwrap();
-    let deleted = [low[0], high[0]].map(|stream| record(&fixture, stream).deletion.is_some());
-    assert_eq!((read, deleted), (1, [false, true]));
+    let deleted = [low[0], own[0], high[0]].map(|stream| record(&fixture, stream).deletion.is_some());
+    assert_eq!((read, deleted), (2, [false, true, true]));
 }
 
 #[tokio::test]

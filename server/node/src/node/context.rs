@@ -80,13 +80,13 @@ impl<'a> Components<'a> {
             None => Limits::default(),
         };
         let (ttls, ttl_task) = Ttls::new(meta.clone(), context.clock.clone());
-        let can_serve = availability::check(meta.clone(), context.channels.clone(), stores.wals.clone());
+        let availability = availability::check(meta.clone(), context.channels.clone(), stores.wals.clone());
         // It also runs while the node stops, for the requests that are still accepted.
         tasks.spawn(ttl_task.run(
             env.clone(),
             context.lifecycle.clone(),
             context.in_cluster,
-            can_serve,
+            availability,
         ));
         let frontend = Arc::new(Frontend::new(ServiceParts {
             env: env.clone(),

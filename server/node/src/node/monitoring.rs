@@ -72,6 +72,7 @@ impl Components<'_> {
             node: context.node,
             env: context.env.clone(),
             clock: context.clock.clone(),
+            ttls: frontend.ttls.clone(),
             meta: context.meta.clone(),
             lifecycle: context.lifecycle.clone(),
             channels: context.channels.clone(),

@@ -114,6 +114,7 @@ fn remedy(name: &str) -> &'static str {
         "task_failing" => {
             "Check the store's permissions, and look for damaged objects with `millrace storage verify`."
         }
+        "expiry_held" => "Repair or stop the node that is named, or fix the store or channel.",
         "watch_overflow" => "Look for a full disk or a slow store, or delete watches that are not needed.",
         "home_unreachable" => {
             "Start the home or fix the network. Only if it is lost for good, run `millrace location promote`."

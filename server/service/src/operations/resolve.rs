@@ -195,13 +195,14 @@ impl Frontend {
         if !planted(Bug::MissUnconfirmed) {
             self.linearize().await.map_err(|error| unsent(error, lookup))?;
         }
-        let found = self.look_up(basin_name, name)?;
-        if let Some(record) = &found {
+        let found = self.look_up(basin_name, name);
+        if let Ok(Some(record)) = &found {
             self.hold(lookup, record, arrival.as_ref());
         }
         if let Some(arrival) = arrival {
             arrival.resolve();
         }
+        let found = found?;
         if ctx.import.is_none() {
             self.require_no_import(basin_name, found.as_deref())?;
         } else if !found.as_ref().is_some_and(|record| lookup.may_use(record)) {

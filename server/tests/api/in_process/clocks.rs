@@ -90,3 +90,35 @@ async fn issuing_a_token_while_the_clock_is_ahead_deletes_no_other() {
     );
     node.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_step_of_the_clock_is_saved_without_a_stop_or_a_round_of_retention() {
+    let machine = World::new(0, Wire::default());
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start_in(dir.path(), machine.env(env().stores), |settings| {
+        settings.housekeeping_interval = Some(Duration::from_secs(3600));
+    })
+    .await;
+    machine.set_clock(WRONG_MS);
+    sleep(ROUNDS).await;
+    let saved = std::fs::read_to_string(dir.path().join("clock")).unwrap();
+    assert!(saved.contains("leap"), "{saved}");
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_with_the_clock_ahead_deletes_no_records_before_it_is_corrected() {
+    let machine = World::new(0, Wire::default());
+    let env = machine.env(env().stores);
+    let (dir, name) = (tempfile::tempdir().unwrap(), stream("young"));
+    let node = Running::start_in(dir.path(), env.clone(), hasty).await;
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"young"]).await.unwrap();
+    settled(dir.path()).await;
+    node.stop().await;
+    machine.set_clock(WRONG_MS);
+    let node = Running::start_in(dir.path(), env, hasty).await;
+    sleep(ROUNDS).await;
+    assert_eq!(node.read_all(&name).await.len(), 1);
+    node.stop().await;
+}

@@ -27,9 +27,10 @@ use millrace_server_backup::Backups;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::lifecycle::condition::{BACKUP_FAILING, TASK_FAILING, WATCH_OVERFLOW};
+use millrace_server_base::lifecycle::condition::{BACKUP_FAILING, EXPIRY_HELD, TASK_FAILING, WATCH_OVERFLOW};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
+use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 use millrace_server_cluster::leader::Control;
@@ -56,6 +57,7 @@ pub struct Sources {
     pub node: NodeId,
     pub env: Env,
     pub clock: CellClock,
+    pub ttls: Ttls,
     pub meta: Meta,
     pub lifecycle: Lifecycle,
     pub channels: Channels,
@@ -127,6 +129,10 @@ impl Watch {
         seen.extend(self.see_machine());
         seen.extend(self.see_limits());
         seen.extend(self.see_caches());
+        let control = self.of.control.as_ref();
+        let holdup = control.map_or_else(|| self.of.ttls.holdup(), Control::expiry_holdup);
+        let holdup = holdup.filter(|_| self.of.ttls.are_in_use());
+        seen.extend(holdup.map(|why| Sighting::new(&EXPIRY_HELD, why)));
         let trouble = self.of.backups.trouble();
         seen.extend(trouble.map(|why| Sighting::new(&BACKUP_FAILING, why)));
         let overflow = self.of.watches.recent_overflow();

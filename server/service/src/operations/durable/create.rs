@@ -12,6 +12,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream, Outcome};
 use millrace_metadata::query::{DurableSettings, StreamRecord};
+use millrace_raft::error::MetaError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Charge, Limited, LimitedSession};
 use tokio::time::{Instant, sleep};
@@ -318,13 +319,18 @@ impl Creation<'_> {
             .frontend
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await;
-        if reply.as_ref().is_ok_and(|reply| reply.outcome == Outcome::Noop) {
-            arrival.resolve();
-            return Ok(None);
-        }
-        if let Ok(reply) = &reply {
-            self.frontend.hold(self.lookup, &reply.stream, Some(&arrival));
-            arrival.resolve();
+        match &reply {
+            Ok(reply) if reply.outcome == Outcome::Noop => {
+                arrival.resolve();
+                return Ok(None);
+            }
+            Ok(reply) => {
+                self.frontend.hold(self.lookup, &reply.stream, Some(&arrival));
+                arrival.resolve();
+            }
+            // There is no stream to hold.
+            Err(MetaError::Refused(_)) => arrival.resolve(),
+            Err(_) => drop(arrival),
         }
         Ok(Some(self.frontend.created(basin, stream, reply).await?.stream))
     }
