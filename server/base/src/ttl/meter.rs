@@ -113,6 +113,17 @@ struct Holdup {
     since: Instant,
     last: Instant,
     why: String,
+    /// The kind of `why`, and when it was last seen.
+    named: (Trouble, Instant),
+}
+
+/// Each kind can be a consequence of a later one: a lost node leaves channels unserved, which stops every node's period.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    Period,
+    Channel,
+    Node,
+    Outage,
 }
 
 impl Meter {
@@ -170,34 +181,47 @@ impl Meter {
             standard: standard.is_none().then(|| extend(self.periods.standard)),
             express: (standard.is_none() && express.is_none()).then(|| extend(self.periods.express)),
         };
-        let why = match (standard, express) {
-            (Some(cause), _) => Some(format!("no stream with a TTL expires, because {cause}")),
-            (None, Some(cause)) => Some(format!("no Express stream with a TTL expires, because {cause}")),
-            (None, None) => self
-                .disturbance(nodes, channels, now_ms)
-                .or_else(|| lost.map(|node| format!("node {node} has stopped or restarted")))
-                .map(|cause| format!("streams with a TTL expire late, because {cause}")),
+        let trouble = match (standard, express) {
+            (Some(cause), _) => Some((
+                Trouble::Outage,
+                format!("no stream with a TTL expires, because {cause}"),
+            )),
+            (None, Some(cause)) => Some((
+                Trouble::Outage,
+                format!("no Express stream with a TTL expires, because {cause}"),
+            )),
+            (None, None) => lost
+                .map(|node| (Trouble::Node, format!("node {node} has stopped or restarted")))
+                .or_else(|| self.disturbance(nodes, channels, now_ms))
+                .map(|(kind, cause)| (kind, format!("streams with a TTL expire late, because {cause}"))),
         };
-        if let Some(why) = why {
-            let since = self.recent_holdup(now).map_or(now, |it| it.since);
-            self.holdup = Some(Holdup {
-                since,
-                last: now,
-                why,
-            });
+        if let Some((kind, why)) = trouble {
+            self.note_trouble(kind, why, now);
         }
         self.periods
     }
 
-    /// What has been holding up expiry for a minute or more, for operators.
-    pub fn holdup(&self, now: Instant) -> Option<String> {
-        let holdup = self.recent_holdup(now)?;
-        (holdup.last - holdup.since >= HOLDUP_MIN).then(|| holdup.why.clone())
+    fn note_trouble(&mut self, kind: Trouble, why: String, now: Instant) {
+        let is_recent = |at: Instant| now.duration_since(at) <= HOLDUP_GAP_MAX;
+        let before = self.holdup.take().filter(|it| is_recent(it.last));
+        self.holdup = Some(match before {
+            Some(before) if before.named.0 > kind && is_recent(before.named.1) => {
+                Holdup { last: now, ..before }
+            }
+            _ => Holdup {
+                since: before.map_or(now, |it| it.since),
+                last: now,
+                why,
+                named: (kind, now),
+            },
+        });
     }
 
-    fn recent_holdup(&self, now: Instant) -> Option<&Holdup> {
+    /// What has been holding up expiry for a minute or more, for operators.
+    pub fn holdup(&self, now: Instant) -> Option<String> {
         let holdup = self.holdup.as_ref()?;
-        (now.duration_since(holdup.last) <= HOLDUP_GAP_MAX).then_some(holdup)
+        let is_recent = now.duration_since(holdup.last) <= HOLDUP_GAP_MAX;
+        (is_recent && holdup.last - holdup.since >= HOLDUP_MIN).then(|| holdup.why.clone())
     }
 
     /// The period that every node vouches for. `None` until each has reported and one serves.
@@ -269,29 +293,32 @@ impl Meter {
         nodes: &[LivingNode<'_>],
         channels: &[ChannelRecord],
         now_ms: u64,
-    ) -> Option<String> {
-        if let Some(unserved) = channels.iter().find(|it| it.is_unserved()) {
-            return Some(format!("channel {} is not served", unserved.channel));
-        }
+    ) -> Option<(Trouble, String)> {
         let patience_ms = self.patience.as_millis() as u64;
-        nodes.iter().find_map(|node| {
-            let trouble = match self.recent_report(node) {
-                None => "sends no heartbeats",
+        let of_nodes = nodes.iter().filter_map(|node| {
+            let (kind, trouble) = match self.recent_report(node) {
+                None => (Trouble::Node, "sends no heartbeats"),
                 Some(report) => {
                     let period = report.period?;
                     if !report.is_serving {
-                        "runs but accepts no requests"
+                        (Trouble::Node, "runs but accepts no requests")
                     } else if now_ms.saturating_sub(period.until_ms) > RELAY_AFTER_MS.max(patience_ms) {
-                        "has stalled metadata or cannot commit its TTL renewals"
+                        (
+                            Trouble::Period,
+                            "has stalled metadata or cannot commit its TTL renewals",
+                        )
                     } else if now_ms.saturating_sub(period.since_ms) < patience_ms {
-                        "keeps restarting or stalling"
+                        (Trouble::Period, "keeps restarting or stalling")
                     } else {
                         return None;
                     }
                 }
             };
-            Some(format!("{node} {trouble}"))
-        })
+            Some((kind, format!("{node} {trouble}")))
+        });
+        let unserved = channels.iter().find(|it| it.is_unserved());
+        let unserved = unserved.map(|it| (Trouble::Channel, format!("channel {} is not served", it.channel)));
+        of_nodes.chain(unserved).max_by_key(|(kind, _)| *kind)
     }
 }
 
@@ -399,7 +426,7 @@ mod tests {
                     it.report(3).period = Some(Period {
                         since_ms: 100_500,
                         until_ms: 101_500,
-                    })
+                    });
                 },
                 period(100_500, 101_500),
             ),
@@ -489,6 +516,9 @@ mod tests {
             for _ in 0..crashes {
                 (0..20).for_each(|_| _ = cluster.second(|_| ()));
                 (0..5).for_each(|_| _ = cluster.second(|it| it.silence(3)));
+                // The consequences are not blamed.
+                cluster.second(|it| it.channels[0].activated = false);
+                cluster.second(|it| it.report(1).period.as_mut().unwrap().since_ms = u64::MAX);
             }
             let why = "streams with a TTL expire late, because node 3 (host) sends no heartbeats";
             assert_eq!(

@@ -223,7 +223,7 @@ impl Claims {
             match shared.try_renew(purpose).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
-                    tracing::info!("failed to write this node's claim because the store is full; will retry")
+                    tracing::info!("failed to write this node's claim because the store is full; will retry");
                 }
                 Err(error) => {
                     if let ClaimError::OldCopy(_) | ClaimError::Fenced(_) = error {
