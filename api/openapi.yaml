@@ -421,6 +421,10 @@ paths:
           required: true
           description: The set `storage` is available only by hour.
           schema: {type: string, enum: [append-ops, append-throughput, read-ops, read-throughput, basin-ops, storage]}
+        - name: byte_hours
+          in: query
+          description: With `storage`, returns the accumulation `byte_hours` instead of the size at the end of each hour. It lags by 15 seconds.
+          schema: {type: boolean, default: false}
       responses:
         "200": {$ref: "#/components/responses/Usage"}
         default: {$ref: "#/components/responses/Error"}

@@ -127,6 +127,8 @@ features! {
 
     /// The metadata records the uptime of each storage class.
     ClassUptime since 6,
+    /// The readings of a basin's storage keep the byte-seconds between them.
+    AccruedStorage since 6,
 }
 
 impl Version {

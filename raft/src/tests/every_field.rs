@@ -118,7 +118,11 @@ fn valid_forms(sample: Sample) -> Vec<Sample> {
         "Usage" => [1, 60, 1440]
             .map(|minutes| sample.with("minutes", Value::U32(minutes)))
             .into(),
-        "StoredUsage" => vec![sample.with("readings", numbers(&[5, 1 << 40, 7, 1 << 41]))],
+        "StoredUsage" => vec![
+            sample
+                .with("readings", numbers(&[5, 1 << 40, 7, 1 << 41]))
+                .with("accruals", numbers(&[3, 1 << 42, 9, 59, 1 << 43, 11])),
+        ],
         "Membership" => vec![
             sample
                 .map_list("members", |at, member| {

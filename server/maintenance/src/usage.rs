@@ -190,6 +190,7 @@ impl StorageUsage {
             }
         }
         self.reports.note_stored(minute, changed);
+        self.reports.send().await?;
         if minute >= self.fold_at {
             self.fold(used, minute).await?;
             self.fold_at = minute + FOLD_EVERY;

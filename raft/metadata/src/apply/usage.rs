@@ -43,10 +43,11 @@ pub fn record(txn: &mut Txn<'_>, c: &RecordUsage) -> Outcome<Response> {
             continue;
         }
         let mut readings = txn.row::<StoredUsage>(holder)?.unwrap_or_default();
-        readings.note(Reading {
-            minute: c.minute,
-            bytes: *bytes,
-        });
+        if matches!(holder, Holder::Basin(_)) && txn.version()?.has(Feature::AccruedStorage) {
+            readings.accrue(c.minute, c.second, *bytes);
+        } else {
+            readings.note(Reading::new(c.minute, *bytes));
+        }
         readings.thin(c.minute);
         txn.write::<StoredUsage>(holder, &readings);
     }
@@ -61,6 +62,9 @@ pub fn fold(txn: &mut Txn<'_>, c: &FoldUsage) -> Outcome<Response> {
         let Some(mut readings) = txn.row::<StoredUsage>(&holder)? else {
             continue;
         };
+        if txn.version()?.has(Feature::AccruedStorage) {
+            readings.add_accruals();
+        }
         readings.thin(c.now_minute);
         if readings.is_empty() {
             txn.remove::<StoredUsage>(&holder);

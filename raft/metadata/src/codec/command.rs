@@ -42,7 +42,7 @@ include!(concat!(env!("OUT_DIR"), "/commands.rs"));
 
 messages! {
     CheckState = pb::CheckState {} flatten computed: StateChecksum { index, checksum };
-    RecordUsage = pb::RecordUsage { node, incarnation as life, number, minute, counted, stored };
+    RecordUsage = pb::RecordUsage { node, incarnation as life, number, minute, second, counted, stored };
     RegisterZone = pb::RegisterZone { zone, gen_id as r#gen, replaces };
     RelocateZone = pb::RelocateZone { zone, gen_id as r#gen, location, replaces, others };
 }

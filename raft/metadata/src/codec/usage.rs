@@ -5,7 +5,7 @@ use millrace_api::name::BasinName;
 
 use super::{DecodeError, Proto, from_proto};
 use crate::pb::{self, record_usage};
-use crate::record::usage::{Counts, Holder, Reading, Readings, ReportsRow, Span, UsageRow};
+use crate::record::usage::{Accrual, Counts, Holder, Reading, Readings, ReportsRow, Span, UsageRow};
 
 messages! {
     ReportsRow = pb::UsageReports { incarnations as lives };
@@ -65,20 +65,35 @@ impl Proto<pb::StoredUsage> for Readings {
             before = reading.minute;
             [minutes.into(), reading.bytes]
         };
+        let triple = |it: Accrual| [it.second.into(), it.byte_seconds as u64, (it.byte_seconds >> 64) as u64];
         pb::StoredUsage {
             readings: self.iter().flat_map(pair).collect(),
+            accruals: self.iter().filter_map(|it| it.accrual).flat_map(triple).collect(),
         }
     }
 
     fn from_proto(message: pb::StoredUsage) -> Result<Self, DecodeError> {
         let unknown = || DecodeError::unknown("readings", format_args!("{:?}", message.readings));
         let (pairs, rest) = message.readings.as_chunks::<2>();
+        if ![0, 3 * pairs.len()].contains(&message.accruals.len()) {
+            return Err(unknown());
+        }
+        let mut accruals = message.accruals.as_chunks::<3>().0.iter();
         let mut minute = 0u32;
         let reading = |[behind, bytes]: &[u64; 2]| {
             minute = minute.checked_add(u32::try_from(*behind).ok()?)?;
+            let accrual = match accruals.next() {
+                Some([second @ 0..60, low, high]) => Some(Accrual {
+                    second: *second as u32,
+                    byte_seconds: (u128::from(*high) << 64) | u128::from(*low),
+                }),
+                Some(_) => return None,
+                None => None,
+            };
             Some(Reading {
                 minute,
                 bytes: *bytes,
+                accrual,
             })
         };
         let readings: Option<Vec<_>> = pairs.iter().map(reading).collect();

@@ -5,7 +5,7 @@ use millrace_api::name::ClassName;
 
 use super::{
     BeginImport, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, DeactivateStream,
-    DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream, SetUptime,
+    DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream, RecordUsage, SetUptime,
 };
 use crate::version::{Feature, Version};
 
@@ -35,6 +35,12 @@ impl ReconfigureStream {
     pub fn fields_need(&self) -> Version {
         needed_if(Feature::ClassNames, self.class_name.is_some())
             .max(needed_if(Feature::EmptyTimerReset, self.now_ms.is_some()))
+    }
+}
+
+impl RecordUsage {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::AccruedStorage, self.second > 0)
     }
 }
 

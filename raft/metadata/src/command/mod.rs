@@ -198,7 +198,7 @@ commands! {
     IssueToken in AccessTokens and IssueToken::fields_need => (), Response::Done => ();
     RevokeToken in AccessTokens => (), Response::Done => ();
     InstallRootToken in AccessTokens => (), Response::Done => ();
-    RecordUsage in Usage => (), Response::Done => ();
+    RecordUsage in Usage and RecordUsage::fields_need => (), Response::Done => ();
     FoldUsage in Usage => (), Response::Done => ();
     RegisterFrontend in Frontends => NodeRegistered, Response::NodeRegistered(reply) => reply;
     ForgetFrontend in Frontends => (), Response::Done => ();

@@ -16,6 +16,8 @@ pub struct RecordUsage {
     pub number: u64,
     /// Since the Unix epoch.
     pub minute: u32,
+    /// Within that minute, when the basins in `stored` were measured.
+    pub second: u32,
     /// By basin; `None` is the account.
     pub counted: Vec<(Option<BasinName>, Counts)>,
     /// Bytes. Streams that are gone are passed over.

@@ -7,7 +7,7 @@
 //! | up to 400 days | each day | the last of each day |
 //! | older | none | the last one, if anything was stored |
 //!
-//! Sums over whole days never change by that. So a basin has at most some 2,700 rows, however much is done with it, and
+//! Sums over whole days never change by that, nor do the byte-seconds of a basin that has [`Accrual`]s. So a basin has at most some 2,700 rows, however much is done with it, and
 //! a basin or stream at most as many readings, in one row.
 
 use std::collections::BTreeMap;
@@ -127,6 +127,67 @@ pub enum Holder {
 pub struct Reading {
     pub minute: u32,
     pub bytes: u64,
+    /// All readings of a row have one, or none.
+    pub accrual: Option<Accrual>,
+}
+
+/// Keeps the storage between two readings exact when those between them are dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Accrual {
+    /// When the reading was taken, within its minute.
+    pub second: u32,
+    /// Since the previous reading in the row.
+    pub byte_seconds: u128,
+}
+
+impl Reading {
+    pub fn new(minute: u32, bytes: u64) -> Self {
+        Self {
+            minute,
+            bytes,
+            accrual: None,
+        }
+    }
+
+    /// Since the Unix epoch.
+    fn secs(&self) -> u64 {
+        u64::from(self.minute) * 60 + self.accrual.map_or(0, |it| u64::from(it.second))
+    }
+
+    fn byte_seconds_until(&self, secs: u64) -> u128 {
+        u128::from(self.bytes) * u128::from(secs.saturating_sub(self.secs()))
+    }
+
+    fn byte_seconds_since(&self, previous: Option<&Self>) -> u128 {
+        match self.accrual {
+            Some(accrual) => accrual.byte_seconds,
+            None => previous.map_or(0, |it| it.byte_seconds_until(self.secs())),
+        }
+    }
+
+    /// Takes over the byte-seconds of the previous reading, which is dropped.
+    fn absorb(&mut self, previous: &Self) {
+        if let (Some(own), Some(theirs)) = (&mut self.accrual, previous.accrual) {
+            own.byte_seconds = own.byte_seconds.saturating_add(theirs.byte_seconds);
+        }
+    }
+}
+
+/// The running total of a row of [`Readings`].
+pub struct ByteSeconds(Vec<(Reading, u128)>);
+
+impl ByteSeconds {
+    /// The total at this second since the Unix epoch. Exact at the end of each span that is kept, and after the last
+    /// reading. It never falls with `secs`, or because a later reading is added.
+    pub fn at(&self, secs: u64) -> u128 {
+        // A reading counts from the start of its minute, because it may have replaced earlier ones.
+        let next = self.0.partition_point(|(it, _)| u64::from(it.minute) * 60 < secs);
+        let Some((last, total)) = self.0[..next].last() else {
+            return 0;
+        };
+        let total = total.saturating_add(last.byte_seconds_until(secs));
+        self.0.get(next).map_or(total, |(_, limit)| total.min(*limit))
+    }
 }
 
 /// Readings, the oldest first. Each holds until the next.
@@ -134,9 +195,9 @@ pub struct Reading {
 pub struct Readings(Vec<Reading>);
 
 impl Readings {
-    /// `None` unless each is later than the one before.
+    /// `None` unless each is later than the one before, and all or none have an accrual.
     pub fn new(readings: Vec<Reading>) -> Option<Self> {
-        let is_ordered = readings.is_sorted_by(|a, b| a.minute < b.minute);
+        let is_ordered = readings.is_sorted_by(|a, b| a.minute < b.minute && a.accrual.is_some() == b.accrual.is_some());
         is_ordered.then_some(Self(readings))
     }
 
@@ -164,6 +225,52 @@ impl Readings {
         }
     }
 
+    /// Like [`Readings::note`], but keeps the byte-seconds up to this second of the minute.
+    pub fn accrue(&mut self, minute: u32, second: u32, bytes: u64) {
+        self.add_accruals();
+        let last = self.latest();
+        if last.is_some_and(|last| last.minute > minute) {
+            return;
+        }
+        let start = u64::from(minute) * 60;
+        let secs = (start + u64::from(second.min(59))).max(last.map_or(0, |last| last.secs()));
+        let accrual = Accrual {
+            second: (secs - start) as u32,
+            byte_seconds: last.map_or(0, |last| last.byte_seconds_until(secs)),
+        };
+        let mut reading = Reading {
+            minute,
+            bytes,
+            accrual: Some(accrual),
+        };
+        if let Some(replaced) = self.0.pop_if(|last| last.minute == minute) {
+            reading.absorb(&replaced);
+        }
+        self.0.push(reading);
+    }
+
+    /// Gives each reading an accrual. The totals stay the same.
+    pub fn add_accruals(&mut self) {
+        let mut previous = None;
+        for reading in &mut self.0 {
+            let byte_seconds = reading.byte_seconds_since(previous.as_ref());
+            reading.accrual.get_or_insert(Accrual {
+                second: 0,
+                byte_seconds,
+            });
+            previous = Some(*reading);
+        }
+    }
+
+    pub fn byte_seconds(&self) -> ByteSeconds {
+        let (mut previous, mut total) = (None, 0u128);
+        let totals = self.0.iter().map(|reading| {
+            total = total.saturating_add(reading.byte_seconds_since(previous.replace(reading)));
+            (*reading, total)
+        });
+        ByteSeconds(totals.collect())
+    }
+
     /// Drops those that are not kept any more when it is `now`. What was stored at the end of a span that is kept stays.
     pub fn thin(&mut self, now: u32) {
         let slot = |reading: &Reading| {
@@ -171,9 +278,14 @@ impl Readings {
             (span, span.map(|span| span.start(reading.minute)))
         };
         let mut kept: Vec<Reading> = Vec::with_capacity(self.0.len());
-        for reading in &self.0 {
-            kept.pop_if(|last| slot(last) == slot(reading));
-            kept.push(*reading);
+        for mut reading in self.0.iter().copied() {
+            if let Some(dropped) = kept.pop_if(|last| slot(last) == slot(&reading)) {
+                reading.absorb(&dropped);
+            }
+            if let (None, Some(accrual)) = (slot(&reading).0, &mut reading.accrual) {
+                accrual.byte_seconds = 0;
+            }
+            kept.push(reading);
         }
         if kept
             .first()
@@ -283,10 +395,7 @@ mod tests {
     }
 
     fn readings(list: &[(u32, u64)]) -> Readings {
-        let reading = |(minute, bytes): &(u32, u64)| Reading {
-            minute: *minute,
-            bytes: *bytes,
-        };
+        let reading = |(minute, bytes): &(u32, u64)| Reading::new(*minute, *bytes);
         Readings::new(list.iter().map(reading).collect()).unwrap()
     }
 
@@ -301,7 +410,7 @@ mod tests {
     fn a_reading_never_changes_what_came_later() {
         let mut all = readings(&[(10, 5)]);
         for (minute, bytes) in [(12, 7), (11, 1), (12, 8)] {
-            all.note(Reading { minute, bytes });
+            all.note(Reading::new(minute, bytes));
         }
         assert_eq!(all, readings(&[(10, 5), (12, 8)]));
     }
@@ -334,6 +443,40 @@ mod tests {
     }
 
     proptest! {
+        /// The changes are pairs of the seconds since the previous one and the bytes from then on.
+        #[test]
+        fn byte_seconds_never_fall_and_are_exact_for_whole_days(
+            changes in proptest::collection::vec(
+                (prop_oneof![1u64..40, 1u64..4000, 1u64..400_000], prop_oneof![Just(0), 0u64..1 << 60]),
+                1..60,
+            ),
+        ) {
+            let start = u64::from(NOW) * 60;
+            let (mut all, mut history) = (Readings::default(), Vec::new());
+            let (mut now, mut shown) = (start, 0);
+            for (pause, bytes) in changes {
+                let asked_at = now + pause / 2;
+                prop_assert!(all.byte_seconds().at(asked_at) >= shown);
+                shown = all.byte_seconds().at(asked_at);
+                now += pause;
+                let minute = (now / 60) as u32;
+                all.accrue(minute, (now % 60) as u32, bytes);
+                prop_assert!(all.byte_seconds().at(asked_at) >= shown);
+                all.thin(minute);
+                history.push((now, bytes));
+            }
+            all.thin((now / 60) as u32 + 40 * DAY);
+            history.push((u64::MAX, 0));
+            let totals = all.byte_seconds();
+            for midnight in (start..now + 200_000).step_by(86_400) {
+                let stored = history.windows(2).map(|pair| {
+                    u128::from(pair[0].1) * u128::from(pair[1].0.min(midnight).saturating_sub(pair[0].0))
+                });
+                prop_assert_eq!(totals.at(midnight), stored.sum::<u128>());
+                prop_assert!(totals.at(midnight + 86_399) <= totals.at(midnight + 86_400));
+            }
+        }
+
         #[test]
         fn folding_keeps_sums_of_days(
             used in proptest::collection::btree_map(NOW - 90 * DAY..NOW, 1u64..9, 0..200),

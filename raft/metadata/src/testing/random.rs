@@ -11,7 +11,7 @@ use millrace_metadata::query::View;
 use millrace_metadata::record::*;
 use millrace_metadata::state::kv::Read;
 use millrace_metadata::state::table::*;
-use millrace_metadata::version::{VERSION_MAX, Version};
+use millrace_metadata::version::{Feature, VERSION_MAX, Version};
 use proptest::prelude::*;
 
 use super::harness::*;
@@ -365,6 +365,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::CountStreams(_)
         | Command::RevokeTokenTree(_)
         | Command::ForgetExpiredTokens(_) => *command = CompareState {}.into(),
+        Command::RecordUsage(c) if version.has(Feature::Usage) => c.second = 0,
         Command::RecordUsage(_)
         | Command::FoldUsage(_)
         | Command::MoveStream(_)

@@ -38,7 +38,8 @@ pub fn usage() -> BoxedStrategy<Command> {
             proptest::collection::vec(counted, 0..3),
             proptest::collection::vec((holder, 0u64..9), 0..3),
         ).prop_map(|((node, incarnation, number, minute), counted, stored)| RecordUsage {
-            node: NodeId(node), incarnation: Incarnation(incarnation), number, minute, counted, stored
+            node: NodeId(node), incarnation: Incarnation(incarnation), number, minute, counted, stored,
+            second: (number as u32 - 1) * 19,
         }.into()),
         1 => (proptest::collection::vec(0u8..3, 0..3), minute()).prop_map(|(basins, now_minute)| FoldUsage {
             basins: basins.into_iter().map(basin).collect(), now_minute

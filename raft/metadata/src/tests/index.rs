@@ -37,6 +37,7 @@ fn a_stream_is_listed_until_its_stored_bytes_are_noted() {
         incarnation: Incarnation(1),
         number: 1,
         minute: 1,
+        second: 0,
         counted: Vec::new(),
         stored: vec![
             (Holder::Stream(StreamId(1)), 240),

@@ -7,7 +7,7 @@ use crate::record::StreamRecord;
 use crate::record::usage::{Counts, Holder, Span};
 use crate::testing::harness::*;
 use crate::testing::random::basin;
-use crate::version::Version;
+use crate::version::{Feature, Version};
 
 const DAY: u32 = 24 * 60;
 /// Some midnight.
@@ -25,6 +25,7 @@ fn report(number: u64, minute: u32) -> RecordUsage {
         incarnation: Incarnation(1),
         number,
         minute,
+        second: 0,
         counted: vec![(None, counts(1)), (Some(basin_name()), counts(10))],
         stored: vec![(Holder::Basin(basin_name()), 100 * number)],
     }
@@ -166,4 +167,33 @@ fn readings_of_a_stream_go_with_it() {
     });
     model.ok(PurgeStream { stream: stream.id });
     assert!(read(&model).is_empty());
+}
+
+#[test]
+fn byte_seconds_from_before_and_after_finalizing_survive_deletion_and_folding() {
+    for notes_again in [false, true] {
+        let mut model = Model::at(Version(5));
+        let stored = |number, minute, second, bytes| RecordUsage {
+            second,
+            stored: vec![(Holder::Basin(basin_name()), bytes)],
+            ..report(number, minute)
+        };
+        model.ok(stored(1, NOW + 10, 0, 100));
+        model.ok(stored(2, NOW + 12, 0, 0));
+        model.ok(SetVersion {
+            version: Feature::AccruedStorage.since(),
+        });
+        if notes_again {
+            model.ok(stored(3, NOW + 20, 10, 7));
+            model.ok(stored(4, NOW + 20, 40, 0));
+        }
+        model.ok(FoldUsage {
+            basins: vec![basin_name()],
+            now_minute: NOW + 40 * DAY,
+        });
+        let readings = model.view().stored(&Holder::Basin(basin_name())).unwrap();
+        assert_eq!(readings.iter().len(), 1);
+        let totals = [NOW, NOW + DAY].map(|minute| readings.byte_seconds().at(u64::from(minute) * 60));
+        assert_eq!(totals, [0, 100 * 120 + u128::from(notes_again) * 7 * 30]);
+    }
 }

@@ -80,6 +80,7 @@ fn a_late_report_of_a_forgotten_worker_leaves_no_row() {
         incarnation: Incarnation(1),
         number: 1,
         minute: 1,
+        second: 0,
         counted: Vec::new(),
         stored: Vec::new(),
     };

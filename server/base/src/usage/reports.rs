@@ -2,6 +2,9 @@
 //!
 //! A report is proposed until its outcome is known, and counts once however often that takes. Reports that wait for a
 //! leader keep the minute in which their counts were made.
+//!
+//! Readings of basins are the exception. A late one would lower byte-hours that were already shown, so each is dated when
+//! it is proposed, and proposed only once. The leader's next round measures again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,6 +25,8 @@ use crate::env::Env;
 
 /// Time between two reports at most. Clients wait for two minutes until they see what they did.
 pub const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// No reading of a basin is committed this long after its date, because a proposal times out earlier.
+pub const SETTLE_SECS: u64 = 15;
 /// Basins in one report.
 const BASINS_MAX: usize = 1000;
 /// Streams and basins in one report whose storage has changed: each of them costs more than a count.
@@ -107,7 +112,7 @@ impl Reports {
         }
     }
 
-    /// Has it reported what is stored, with the next counts.
+    /// Queues readings for the next [`Reports::send`].
     pub fn note_stored(&self, minute: u32, stored: Vec<(Holder, u64)>) {
         let mut waiting = self.waiting.lock();
         for stored in stored.chunks(STORED_MAX) {
@@ -146,6 +151,7 @@ impl Reports {
             incarnation: self.incarnation,
             number: waiting.last,
             minute,
+            second: 0,
             counted,
             stored,
         });
@@ -155,19 +161,43 @@ impl Reports {
     pub async fn send(&self) -> Result<(), MetaError> {
         let _sending = self.sending.lock().await;
         loop {
-            let Some(report) = self.waiting.lock().reports.front().cloned() else {
+            let Some(mut report) = self.waiting.lock().reports.front().cloned() else {
                 return Ok(());
             };
+            let is_repeated = !has_basins(&report);
+            if !is_repeated {
+                self.waiting.lock().reports.pop_front();
+                self.date(&mut report)?;
+            }
             match self.meta.propose(report).await {
                 Ok(()) => {}
                 Err(MetaError::Refused(why)) => {
                     tracing::error!(%why, "a usage report was rejected and is lost");
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.waiting.lock().reports.retain(|it| !has_basins(it));
+                    return Err(error);
+                }
             }
-            self.waiting.lock().reports.pop_front();
+            if is_repeated {
+                self.waiting.lock().reports.pop_front();
+            }
         }
     }
+
+    fn date(&self, report: &mut RecordUsage) -> Result<(), MetaError> {
+        if let Some(now_ms) = self.clock.earlier_ms() {
+            report.minute = minute_of(now_ms);
+            if self.meta.version()?.has(Feature::AccruedStorage) {
+                report.second = (now_ms / 1000 % 60) as u32;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_basins(report: &RecordUsage) -> bool {
+    report.stored.iter().any(|(holder, _)| matches!(holder, Holder::Basin(_)))
 }
 
 fn minute_of(ms: u64) -> u32 {
@@ -340,5 +370,26 @@ mod tests {
         reports.finish().await;
         assert_eq!(kept(&reports, Counter::CheckTail), 0);
         reports.meta.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn a_basin_reading_is_dated_when_it_is_proposed_and_never_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let wall = Arc::new(Wall(AtomicU64::new(30_000_000 * 60_000 + 42_000)));
+        let reports = reports_by(&dir, CellClock::alone(wall)).await;
+        let version = Feature::AccruedStorage.since();
+        reports.meta.propose(SetVersion { version }).await.unwrap();
+        let basin = Holder::Basin(name());
+        reports.note_stored(1, vec![(basin.clone(), 5)]);
+        reports.send().await.unwrap();
+        let reading = reports.meta.state().stored(&basin).unwrap().latest().unwrap();
+        assert_eq!((reading.minute, reading.accrual.unwrap().second), (30_000_000, 42));
+
+        reports.usage.basin_did(&name(), Counter::CheckTail);
+        reports.gather(1);
+        reports.note_stored(1, vec![(basin, 0)]);
+        reports.meta.shutdown().await;
+        reports.send().await.unwrap_err();
+        assert_eq!(reports.backlog(), 1, "only the counts");
     }
 }

@@ -8,6 +8,8 @@ use millrace_metadata::query::{Readings, Span, UsageRow};
 use super::counter::Counter;
 
 const MINUTE_SECS: u32 = 60;
+const HOUR_SECS: u32 = 3600;
+const DAY_SECS: u32 = 24 * HOUR_SECS;
 /// Longest period.
 const PERIOD_MAX_SECS: u32 = 90 * 24 * 3600;
 /// A period may end so far ahead of the server's clock.
@@ -56,7 +58,9 @@ impl Period {
     pub fn had_stored(self, readings: &Readings) -> bool {
         let (first, last) = (self.start / MINUTE_SECS, self.end / MINUTE_SECS);
         let began_with = readings.at(first).is_some_and(|bytes| bytes > 0);
+        let (totals, secs) = (readings.byte_seconds(), |minute: u32| u64::from(minute) * 60);
         began_with
+            || totals.at(secs(self.minutes().end)) > totals.at(secs(self.minutes().start))
             || readings
                 .iter()
                 .any(|reading| (first..=last).contains(&reading.minute) && reading.bytes > 0)
@@ -116,6 +120,27 @@ pub fn stored(readings: &Readings, period: Period, interval: Interval, now_minut
         name: "metered_size".to_owned(),
         unit: Unit::Bytes,
         values: starts.filter_map(point).collect(),
+    })
+}
+
+/// The byte-hours in each hour of the period, up to `until_secs`. Hours without any are left out. Fractions carry over
+/// within a day, so the sum of a day stays the same when its readings are thinned.
+pub fn byte_hours(readings: &Readings, period: Period, until_secs: u64) -> Metric {
+    let totals = readings.byte_seconds();
+    let minutes = period.minutes();
+    let [start, end] = [minutes.start, minutes.end].map(|minute| (u64::from(minute) * 60).min(until_secs));
+    let point = |hour: u32| {
+        let at_midnight = totals.at((hour - hour % DAY_SECS).into());
+        let of_day = |secs: u64| totals.at(secs.clamp(start, end)).saturating_sub(at_midnight) / u128::from(HOUR_SECS);
+        let value = of_day(u64::from(hour) + u64::from(HOUR_SECS)) - of_day(hour.into());
+        (value > 0).then(|| (hour, u64::try_from(value).unwrap_or(u64::MAX)))
+    };
+    let hours = (period.start - period.start % HOUR_SECS..period.end).step_by(HOUR_SECS as usize);
+    Metric::Accumulation(Accumulation {
+        name: "byte_hours".to_owned(),
+        unit: Unit::Bytes,
+        interval: Interval::Hour,
+        values: hours.filter_map(point).collect(),
     })
 }
 
@@ -238,8 +263,7 @@ mod tests {
     #[test]
     fn storage_is_told_for_every_interval_until_now() {
         let midnight = NOW / 60;
-        let reading = |minute: u32, bytes| Reading { minute, bytes };
-        let readings = vec![reading(midnight - 90, 5), reading(midnight - 2, 7)];
+        let readings = vec![Reading::new(midnight - 90, 5), Reading::new(midnight - 2, 7)];
         let readings = Readings::new(readings).unwrap();
         let told = |start, end, interval| {
             let metric = stored(&readings, period(start, end).unwrap(), interval, midnight);
@@ -257,5 +281,25 @@ mod tests {
         assert_eq!(told(NOW - 100, NOW - 100, Interval::Hour), [(NOW - HOUR, 7)]);
         let had = |start, end| period(start, end).unwrap().had_stored(&readings);
         assert!(had(NOW - DAY, NOW) && had(NOW, NOW) && !had(0, HOUR) && !had(NOW - DAY, NOW - 3 * HOUR));
+    }
+
+    #[test]
+    fn byte_hours_count_only_the_time_in_which_the_bytes_were_stored() {
+        let midnight = NOW - DAY;
+        let mut readings = Readings::default();
+        for (secs, bytes) in [(3000, 7200), (HOUR + 10, 3600), (HOUR + 40, 0)] {
+            readings.accrue((midnight + secs) / 60, secs % 60, bytes);
+        }
+        let hours = |readings: &Readings, start, until: u32| {
+            values(&byte_hours(readings, period(start, NOW).unwrap(), until.into())).to_vec()
+        };
+        assert_eq!(hours(&readings, midnight, midnight + 3000), []);
+        assert_eq!(hours(&readings, midnight, midnight + 3005), [(midnight, 10)]);
+        let both = [(midnight, 1200), (midnight + HOUR, 50)];
+        assert_eq!(hours(&readings, midnight - DAY, NOW), both);
+        assert_eq!(hours(&readings, midnight + HOUR, NOW), both[1..]);
+        assert!(period(midnight + HOUR, NOW).unwrap().had_stored(&readings));
+        readings.thin((NOW + 40 * DAY) / 60);
+        assert_eq!(hours(&readings, midnight, NOW), [(midnight + HOUR, 1250)]);
     }
 }

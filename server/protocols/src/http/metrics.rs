@@ -20,6 +20,8 @@ struct MetricsQuery<S> {
     start: Option<u32>,
     end: Option<u32>,
     interval: Option<Interval>,
+    #[serde(default)]
+    byte_hours: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -91,6 +93,7 @@ fn query<S: DeserializeOwned>(call: &Call, uri: &Uri) -> Result<(S, Asked), Fail
         start: query.start,
         end: query.end,
         interval: query.interval,
+        byte_hours: query.byte_hours,
     };
     Ok((query.set, asked))
 }

@@ -11,7 +11,8 @@ use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::OfBasin;
 use millrace_server_base::usage::counter::{ACCOUNT_OPERATIONS, BASIN_OPERATIONS, Counter};
-use millrace_server_base::usage::series::{Period, accumulations, stored};
+use millrace_server_base::usage::reports::SETTLE_SECS;
+use millrace_server_base::usage::series::{Period, accumulations, byte_hours, stored};
 use serde::{Deserialize, Serialize};
 
 use super::{Frontend, read_error};
@@ -26,6 +27,9 @@ pub struct Asked {
     pub start: Option<u32>,
     pub end: Option<u32>,
     pub interval: Option<Interval>,
+    /// A basin's storage as byte-hours, instead of its size. Earlier releases ignore this.
+    #[serde(default)]
+    pub byte_hours: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +118,8 @@ impl Frontend {
         set: BasinSet,
         asked: Asked,
     ) -> Result<Vec<Metric>, ServiceError> {
+        // Before the metadata is brought up to date, so that it has every reading until then.
+        let settled_secs = (self.clock.earlier_ms().unwrap_or(0) / 1000).saturating_sub(SETTLE_SECS);
         let period = self.period(asked).await?;
         let state = self.meta.state();
         let metrics = match set.counted() {
@@ -125,7 +131,10 @@ impl Frontend {
             None => {
                 let interval = only(Interval::Hour, asked.interval)?;
                 let readings = state.stored(&Holder::Basin(basin.clone()));
-                readings.map(|readings| vec![stored(&readings, period, interval, self.minute())])
+                readings.map(|readings| match asked.byte_hours {
+                    true => vec![byte_hours(&readings, period, settled_secs)],
+                    false => vec![stored(&readings, period, interval, self.minute())],
+                })
             }
         };
         metrics.map_err(|error| read_error(&error.into()))

@@ -4,6 +4,7 @@ pub mod args;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Once;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
@@ -84,7 +85,7 @@ impl Endpoint {
     async fn active_basins(&self, period: &Range<u32>) -> anyhow::Result<BTreeSet<String>> {
         let mut active = BTreeSet::new();
         for part in parts(period) {
-            for metric in self.metrics("", "active-basins", None, &part).await? {
+            for metric in self.metrics("", "active-basins", "", &part).await? {
                 if let Metric::Label(label) = metric {
                     active.extend(label.values);
                 }
@@ -109,7 +110,7 @@ impl Endpoint {
     async fn sum(&self, basin: &str, set: &str, period: &Range<u32>) -> anyhow::Result<u64> {
         let mut sum = 0u64;
         for part in parts(period) {
-            for metric in self.metrics(basin, set, Some("day"), &part).await? {
+            for metric in self.metrics(basin, set, "&interval=day", &part).await? {
                 if let Metric::Accumulation(accumulation) = metric {
                     let values = accumulation.values.iter().map(|(_, value)| *value);
                     sum = values.fold(sum, u64::saturating_add);
@@ -120,11 +121,22 @@ impl Endpoint {
     }
 
     async fn stored(&self, basin: &str, period: &Range<u32>) -> anyhow::Result<u64> {
+        static OLD_SERVER: Once = Once::new();
         let mut byte_secs = 0;
         for part in parts(period) {
-            for metric in self.metrics(basin, "storage", None, &part).await? {
-                if let Metric::Gauge(gauge) = metric {
-                    byte_secs += byte_seconds(&gauge.values, &part);
+            for metric in self.metrics(basin, "storage", "&byte_hours=true", &part).await? {
+                match metric {
+                    Metric::Accumulation(hours) => {
+                        let values = hours.values.iter().map(|(_, value)| u128::from(*value));
+                        byte_secs += values.sum::<u128>() * u128::from(HOUR_SECS);
+                    }
+                    Metric::Gauge(gauge) => {
+                        OLD_SERVER.call_once(|| {
+                            output::note("the server runs an earlier release, so byte-hours are estimated from the size at the end of each hour\n");
+                        });
+                        byte_secs += byte_seconds(&gauge.values, &part);
+                    }
+                    Metric::Label(_) => {}
                 }
             }
         }
@@ -136,13 +148,12 @@ impl Endpoint {
         &self,
         basin: &str,
         set: &str,
-        interval: Option<&str>,
+        options: &str,
         period: &Range<u32>,
     ) -> anyhow::Result<Vec<Metric>> {
         let separator = if basin.is_empty() { "" } else { "/" };
-        let interval = interval.map(|it| format!("&interval={it}")).unwrap_or_default();
         let Range { start, end } = period;
-        let path = format!("metrics{separator}{basin}?set={set}&start={start}&end={end}{interval}");
+        let path = format!("metrics{separator}{basin}?set={set}&start={start}&end={end}{options}");
         let body = self.0.request(Method::GET, &path, Vec::new()).await?;
         Ok(json::parse::<MetricsResponse>(&body)?.values)
     }

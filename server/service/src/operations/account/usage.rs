@@ -93,6 +93,8 @@ fn add(sum: &mut Metric, part: &Metric) {
         (Metric::Gauge(sum), Metric::Gauge(part)) if sum.name == part.name => {
             add_points(&mut sum.values, &part.values);
         }
+        // An earlier release answers a request for byte-hours with its size at the end of each hour.
+        (Metric::Accumulation(sum), Metric::Gauge(part)) => add_points(&mut sum.values, &part.values),
         _ => {}
     }
 }
