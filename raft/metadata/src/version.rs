@@ -129,6 +129,8 @@ features! {
     ClassUptime since 6,
     /// The readings of a basin's storage keep the byte-seconds between them.
     AccruedStorage since 6,
+    /// The metadata records which nodes may have audit events that are not written yet.
+    AuditRuns since 6,
 }
 
 impl Version {

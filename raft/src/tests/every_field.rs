@@ -303,6 +303,7 @@ fn check_tables(codecs: &mut Codecs) {
     table::<StoredUsage>(codecs, "StoredUsage", Holder::Basin(basin_name()));
     table::<StoredUsage>(codecs, "StoredUsage", Holder::Stream(stream));
     table::<UsageReports>(codecs, "UsageReports", node);
+    table::<AuditRuns>(codecs, "AuditRun", node);
     table::<IndexProgressTable>(codecs, "StreamIndexProgress", ());
     table::<Summaries>(codecs, "StreamSummary", stream);
     table::<DueStreams>(

@@ -42,7 +42,7 @@ const ROWS: [(&str, &str); 16] = [
 ];
 
 /// The rows of the family `system`, by the start of their keys. A release knows those whose message it has.
-const SYSTEM_ROWS: [(&[u8], &str); 33] = [
+const SYSTEM_ROWS: &[(&[u8], &str)] = &[
     (b"applied", "Applied"),
     (b"cell", "Cell"),
     (b"version", "Version"),
@@ -53,6 +53,7 @@ const SYSTEM_ROWS: [(&[u8], &str); 33] = [
     (b"usage/", "Usage"),
     (b"usage_stored/", "StoredUsage"),
     (b"usage_reports/", "UsageReports"),
+    (b"audit_run/", "AuditRun"),
     (b"security_set", "SecuritySet"),
     (b"security", "Security"),
     (b"issued_token/", "IssuedToken"),

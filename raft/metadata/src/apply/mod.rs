@@ -146,6 +146,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ExpireNode(c) => cell::expire_node(txn, c, at),
         Command::RaiseSecurity(c) => security::raise(txn, c),
         Command::SetSecurity(c) => security::set(txn, c),
+        Command::SetAuditRun(c) => security::set_audit_run(txn, c),
         Command::CreateChannel(c) => channel::create(txn, c),
         Command::AssignChannel(c) => channel::assign(txn, c),
         Command::ReleaseChannels(c) => channel::release(txn, c, index),

@@ -10,7 +10,7 @@ use millrace_api::position::StreamPosition;
 use super::{DecodeError, Proto, from_proto};
 use crate::id::{ClusterId, DirectoryId};
 use crate::pb;
-use crate::record::{Duties, Fencing, Owner, Security, Slot};
+use crate::record::{AuditRun, Duties, Fencing, Owner, Security, Slot};
 use crate::version::Version;
 
 newtypes! {
@@ -24,6 +24,7 @@ newtypes! {
 }
 
 messages! {
+    AuditRun = pb::AuditRun { run, since_ms };
     Duties = pb::Duties { channels, skipped_tasks };
     Fencing = pb::Fencing { token, seq_num, closed_at };
     Owner = pb::Owner { node, incarnation };

@@ -207,6 +207,7 @@ commands! {
     SetDuties in Duties => (), Response::Done => ();
     RaiseSecurity in RecordedSecurity => (), Response::Done => ();
     SetSecurity in RecordedSecurity => (), Response::Done => ();
+    SetAuditRun in AuditRuns => (), Response::Done => ();
     MoveStream in StreamMoves => StreamMoved, Response::StreamMoved(reply) => reply;
     OfferStream in SpeculativeMoves => StreamletId, Response::StreamOffered(offer) => offer;
     CompleteMove in SpeculativeMoves and CompleteMove::fields_need => MoveCompleted, Response::MoveCompleted(reply) => reply;

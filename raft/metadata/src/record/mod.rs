@@ -34,7 +34,7 @@ pub use self::import::Import;
 pub use self::phase::{ChannelPhase, heir};
 pub use self::producers::{PRODUCERS_MAX, ProducerEntry, Producers};
 pub use self::quota::{Holdings, StreamCount};
-pub use self::security::Security;
+pub use self::security::{AuditRun, Security};
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
 pub use self::uptime::{Period, Uptime, Uptimes};
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use millrace_api::id::Incarnation;
 use millrace_api::name::BasinName;
 
 /// The default requires nothing.
@@ -46,4 +47,11 @@ impl fmt::Display for Security {
             None => f.write_str(", no audit"),
         }
     }
+}
+
+/// A process that may have audit events that are not written yet. If the row outlives it, they are lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuditRun {
+    pub run: Incarnation,
+    pub since_ms: u64,
 }

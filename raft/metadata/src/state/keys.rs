@@ -21,6 +21,7 @@
 /// | | `usage/`, basin name or nothing for the account, `/`, minute u32 | `Usage`: from that minute on |
 /// | | `usage_stored/`, `b` and basin name, or `s` and stream id u128 | `StoredUsage` |
 /// | | `usage_reports/`, node u64 | `UsageReports` |
+/// | | `audit_run/`, node u64 | `AuditRun` |
 /// | | `stream_index_progress` | `StreamIndexProgress` |
 /// | | `stream_index/s`, stream id u128 | `StreamSummary` |
 /// | | `stream_index/d`, time in ms u64, stream id u128 | `StreamIndexEntry`: retention or delete-on-empty is due then |

@@ -228,6 +228,15 @@ table! {
     key () => SECURITY_SET.to_vec(), _bytes => Ok(());
     row pb::SecuritySet;
 }
+impl AuditRuns {
+    pub const PREFIX: &[u8] = b"audit_run/";
+}
+table! {
+    AuditRuns in System: NodeId => AuditRun;
+    key node => [Self::PREFIX, &node.0.to_be_bytes()].concat(),
+        bytes => Ok(NodeId(u64::from_be_bytes(whole(behind(Self::PREFIX, bytes)?)?)));
+    row pb::AuditRun;
+}
 table! {
     /// Has a row from version 5 on, in clusters that have had a stream with a TTL.
     UptimeTable in System: () => Uptimes;

@@ -1,6 +1,7 @@
 //! Random changes of the security settings.
 
-use millrace_metadata::command::{Command, RaiseSecurity, SetSecurity};
+use millrace_api::id::{Incarnation, NodeId};
+use millrace_metadata::command::{Command, RaiseSecurity, SetAuditRun, SetSecurity};
 use millrace_metadata::record::Security;
 use proptest::prelude::*;
 
@@ -23,6 +24,9 @@ pub fn commands() -> BoxedStrategy<Command> {
     prop_oneof![
         drawn().prop_map(|security| Command::from(RaiseSecurity(security))),
         drawn().prop_map(|security| Command::from(SetSecurity(security))),
+        (1u64..3, 1u128..3, any::<bool>()).prop_map(|(node, run, is_open)| {
+            Command::from(SetAuditRun { node: NodeId(node), run: Incarnation(run), since_ms: 1, is_open })
+        }),
     ]
     .boxed()
 }

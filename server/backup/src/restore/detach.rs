@@ -38,13 +38,15 @@ const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Prefixes of the keys that stay in the `system` family. A key in neither list is refused, so a new kind of row must
 /// be added to one.
-const KEPT: [&[u8]; 19] = [
+const KEPT: &[&[u8]] = &[
     table::ACCOUNT,
     table::APPLIED,
     table::CELL,
     table::VERSION,
     table::SECURITY,
     table::SECURITY_SET,
+    // The backup may have changes whose events it lacks.
+    table::AuditRuns::PREFIX,
     AccessTokens::PREFIX,
     AccessTokenIds::PREFIX,
     ExpiringTokens::PREFIX,
@@ -59,7 +61,7 @@ const KEPT: [&[u8]; 19] = [
     Usage::PREFIX,
     StoredUsage::PREFIX,
 ];
-const DROPPED: [&[u8]; 5] = [
+const DROPPED: &[&[u8]] = &[
     table::WATCH,
     table::UPTIME,
     table::USAGE_REPORTS,
@@ -123,8 +125,8 @@ pub fn attach(rows: &Rows, stores: &Marked) -> Result<(), StoreError> {
 
 fn is_kept(key: &[u8]) -> Result<bool, RestoreError> {
     let is_among = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| key.starts_with(prefix));
-    if is_among(&KEPT) || is_among(&DROPPED) {
-        Ok(is_among(&KEPT))
+    if is_among(KEPT) || is_among(DROPPED) {
+        Ok(is_among(KEPT))
     } else {
         Err(RestoreError::UnknownRow(key.escape_ascii().to_string()))
     }

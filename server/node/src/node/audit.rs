@@ -1,16 +1,19 @@
-//! What a start does for the audit log.
+//! What a start and a stop do for the audit log.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_server_service::audit::{Actor, Audit, Subject, Writer};
+use millrace_server_base::patience::retry;
+use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
+use millrace_server_service::audit::{Actor, Audit, Run, Subject, Writer};
 use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext, NodeError};
@@ -18,6 +21,53 @@ use crate::security::Follower;
 
 const HOME_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
+/// How long a stopping node waits for its events, before it drains and again after its last request.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const GAPS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reports the events that crashes may have lost.
+struct Gaps {
+    run: Run,
+    audit: Audit,
+}
+
+#[async_trait]
+impl BackgroundTask for Gaps {
+    const NAME: &'static str = "audit";
+
+    async fn wait(&mut self) {
+        sleep(GAPS_INTERVAL).await;
+    }
+
+    async fn run(&mut self, _: &Round) -> RoundResult {
+        Ok(self.run.report_ended(&self.audit).await?)
+    }
+}
+
+/// Call it before the first change that a start can make, which is to the root token.
+pub(super) async fn begin_run(context: &NodeContext) -> Result<Run, MetaError> {
+    let run = Run::new(context.meta.clone(), &context.env);
+    let recorded = context.meta.state().security()?.and_then(|it| it.audit);
+    if context.config.audit.is_some() || (context.in_cluster && recorded.is_some()) {
+        retry(|| run.open()).await?;
+    }
+    Ok(run)
+}
+
+/// Writes the queued events while the other nodes still serve, in case they are stopping too.
+pub(super) async fn flush(audit: &Audit) {
+    // `finish` reports what remains.
+    let _ = timeout(STOP_TIMEOUT, audit.flush()).await;
+}
+
+/// Writes the last events, after the last request and before the channels stop.
+pub(super) async fn finish(audit: &Audit, run: &Run) {
+    if timeout(STOP_TIMEOUT, audit.finish()).await != Ok(true) {
+        tracing::warn!("timed out writing the audit log; its latest events may be lost");
+    } else if !matches!(timeout(STOP_TIMEOUT, run.close()).await, Ok(Ok(()))) {
+        tracing::info!("failed to record that the audit log is complete; it will report a possible gap");
+    }
+}
 
 /// An audit log whose events are queued until the node can append.
 pub(super) struct PendingLog {
@@ -63,10 +113,11 @@ impl Components<'_> {
         &self,
         log: Option<PendingLog>,
         security: Option<Follower>,
+        run: &Run,
         has_new_root: bool,
         tasks: &mut JoinSet<()>,
     ) -> Result<(), NodeError> {
-        let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.tasks);
+        let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.channels);
         if let Some(log) = log {
             wait_for_deletion(&context.meta, &log.basin, self.runner.run(self.deletion())).await?;
             let is_joined = matches!(context.clusters.account(), Ok(Some(_)));
@@ -84,6 +135,14 @@ impl Components<'_> {
         if let Some(security) = security {
             security.start(frontend, &context.lifecycle, tasks, stop).await?;
         }
+        if frontend.audit().is_on() {
+            retry(|| run.open()).await?;
+        }
+        let gaps = Gaps {
+            run: run.clone(),
+            audit: frontend.audit().clone(),
+        };
+        self.runner.spawn(tasks, gaps);
         if has_new_root {
             note_root_secret(frontend.audit()).await;
         }

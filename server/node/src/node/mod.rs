@@ -48,7 +48,7 @@ use millrace_server_cluster::ClusterError;
 use millrace_server_cluster::ownership::ExitReason;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_protocols::listener::Server;
-use millrace_server_service::audit::AuditError;
+use millrace_server_service::audit::{AuditError, Run};
 use millrace_server_service::clusters::Clusters;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::traffic::Traffic;
@@ -84,8 +84,6 @@ const LINGER: Duration = Duration::from_millis(500);
 
 /// How long a node that is to stop waits for another to lead.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it waits for its audit events to be written.
-const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
@@ -160,6 +158,7 @@ pub struct Node {
     channels: Channels,
     frontend: Arc<Frontend>,
     usage: Arc<Reports>,
+    audit_run: Run,
     express: Option<ExpressZones>,
     claims: Claims,
     backups: Backups,
@@ -325,6 +324,7 @@ impl Node {
         frontend::wait_for_cluster(&context, &membership, &mut tasks).await?;
         tasks.spawn(space::monitor(monitor, context.channels.clone(), meta.clone()));
         upkeep::finalizing(&context).begin().await;
+        let audit_run = audit::begin_run(&context).await?;
         let root_before = audit::root_secret(meta)?;
         let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
         warnings::log(config, auth.requires_tokens());
@@ -354,7 +354,7 @@ impl Node {
 
         // What must exist before the first request.
         let policy = security.as_ref().map(|security| security.policy.clone());
-        node.start_audit(audit_log, security, has_new_root, &mut tasks)
+        node.start_audit(audit_log, security, &audit_run, has_new_root, &mut tasks)
             .await?;
         if let Some(path) = &config.init_file {
             let mut declaration = Declaration::read(path)?;
@@ -399,6 +399,7 @@ impl Node {
             traffic: context.traffic,
             stop: context.stop,
             usage,
+            audit_run,
             http,
             socket,
             ownership,
@@ -468,11 +469,10 @@ impl Node {
         };
         match failure {
             None => {
-                // Background deletions cause events by the hundred, and a draining node cannot append them.
-                let (runner, audit) = (&self.runner, self.frontend.audit());
-                let written = tokio::time::timeout(AUDIT_TIMEOUT, audit.written_after(runner.stop()));
-                if written.await.is_err() {
-                    tracing::warn!("timed out writing the audit log; its latest events may be lost");
+                if self.frontend.audit().is_on() {
+                    // Background deletions cause events by the hundred.
+                    self.runner.stop().await;
+                    audit::flush(self.frontend.audit()).await;
                 }
                 tracing::info!("stopping: rejecting new requests and finishing accepted ones");
                 let clients_timeout = self.config.stop_timeout;
@@ -519,6 +519,7 @@ impl Node {
             }
         }
         self.http.stop(clients_timeout).await;
+        audit::finish(self.frontend.audit(), &self.audit_run).await;
         self.stop.channels.cancel();
         if !self.ownership.is_finished()
             && tokio::time::timeout(self.config.appends.timeout, &mut self.ownership)

@@ -34,7 +34,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// The node enforces the cluster's settings when this returns, and follows them until `stop`. Call it when the node's own
+    /// The node enforces the cluster's settings when this returns, and follows them. `stop` ends the audit log. Call it when the node's own
     /// audit basin exists, if it has one.
     pub async fn start(
         self,
@@ -70,15 +70,15 @@ impl Follower {
         // Apart, because the other two wait for a leader. All end with the node's other tasks.
         tasks.spawn(enforcing.run());
         tasks.spawn(auditing.run(pause));
-        tasks.spawn(record(policy, lifecycle.clone(), stop.clone()));
+        tasks.spawn(record(policy, lifecycle.clone()));
         Ok(())
     }
 }
 
 /// Records this node's settings once the cluster is finalized, or the node is promoted.
-async fn record(policy: Policy, lifecycle: Lifecycle, stop: CancellationToken) {
+async fn record(policy: Policy, lifecycle: Lifecycle) {
     lifecycle.readied().await;
-    while !stop.is_cancelled() {
+    while !lifecycle.is_draining() {
         if let Err(error) = policy.raise(&policy.own).await {
             tracing::warn!(%error, "failed to record this node's security settings; will retry");
         }

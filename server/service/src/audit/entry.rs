@@ -6,6 +6,7 @@ use millrace_api::error::ErrorCode;
 use millrace_server_channel::handle::Pending;
 use millrace_server_channel::message::{AppendAck, Refusal};
 use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::event::Action;
 use super::room::Place;
@@ -22,6 +23,7 @@ struct Begun {
     action: Action,
     /// What is noted when this is dropped.
     outcome: Option<&'static str>,
+    _pending: TaskTrackerToken,
 }
 
 impl Drop for Begun {
@@ -37,6 +39,7 @@ impl Entry {
     pub(super) async fn begin(shared: Arc<Shared>, action: Action) -> Self {
         let place = shared.changes.place().await;
         Self(Some(Box::new(Begun {
+            _pending: shared.pending.token(),
             shared,
             place,
             action,

@@ -72,6 +72,15 @@ pub enum Detail {
     Fork {
         forked_from: StreamName,
     },
+    /// A process that ended without writing all its events, and when it started.
+    UncleanStop {
+        of_node: u64,
+        since: Rfc3339,
+    },
+    /// A change of the metadata that may have been applied.
+    UnknownOutcome {
+        command: &'static str,
+    },
     /// Of an operator's command.
     Command {
         arguments: serde_json::Value,
@@ -150,7 +159,7 @@ pub(super) struct Event {
     pub action: Action,
     /// `done`, or the code of the error.
     pub outcome: &'static str,
-    /// Events before this one that were not noted.
+    /// Events before this one that were not noted. A gap of unknown size counts as one.
     #[serde(skip_serializing_if = "is_zero")]
     pub left_out: u64,
 }

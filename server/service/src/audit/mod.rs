@@ -8,23 +8,24 @@
 //! - A change waits for a place in the queue before it is made, so a flood of changes is slowed down and hides none. Only
 //!   while the audit cannot be written are changes left out. No request fails because of it.
 //! - Refusals are samples with places of their own, so that strangers cannot fill the store or hold anybody up.
-//! - What a node has noted and not written yet when it begins to drain is lost.
+//! - Events that a crash or a timeout may have lost are reported as an `audit-gap`: see [`Run`].
 
 mod entry;
 mod event;
 mod room;
+mod run;
 mod sampling;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use millrace_api::access::Operation;
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
+use millrace_api::error::ErrorCode;
 use millrace_api::id::NodeId;
 use millrace_api::json::Rfc3339;
 use millrace_api::name::{BasinName, StreamName};
@@ -32,13 +33,16 @@ use millrace_metadata::command::Proposal;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 pub use self::entry::Entry;
 use self::event::{Action, Event};
 pub use self::event::{Actor, Detail, Subject};
 use self::room::{Place, Room};
+pub use self::run::Run;
 use self::sampling::Sampling;
 pub(crate) use self::writer::batches;
 pub use self::writer::{AuditError, Writer};
@@ -53,6 +57,7 @@ const CHANGES_MAX: usize = 4096;
 /// Refusals that wait to be written.
 const REFUSALS_MAX: usize = 1024;
 const DONE: &str = "done";
+const GAP: &str = "audit-gap";
 
 /// Notes events, if there is an audit. Clones share it.
 #[derive(Clone, Default)]
@@ -62,12 +67,22 @@ struct Shared {
     basin: BasinName,
     node: NodeId,
     env: Env,
-    /// Bounded by the places.
-    queue: mpsc::UnboundedSender<(Event, Place)>,
+    /// Bounded by the places. Only the node's own tasks queue without one, and wait until that is written.
+    queue: mpsc::UnboundedSender<Queued>,
+    /// Counts the changes that are under way and the events that are not written yet.
+    pending: TaskTracker,
     changes: Room,
     refusals: Room,
     sampling: Mutex<Sampling>,
     left_out: Mutex<u64>,
+}
+
+struct Queued {
+    /// `None` only waits for the events before it.
+    event: Option<Event>,
+    written: Option<oneshot::Sender<()>>,
+    _place: Option<Place>,
+    _pending: TaskTrackerToken,
 }
 
 impl Audit {
@@ -79,6 +94,7 @@ impl Audit {
             node,
             env,
             queue,
+            pending: TaskTracker::new(),
             changes: Room::new(CHANGES_MAX),
             refusals: Room::new(REFUSALS_MAX),
             sampling: Mutex::new(Sampling::new(Instant::now())),
@@ -90,17 +106,38 @@ impl Audit {
     /// From now on, this and its clones note events where `other` does, or nowhere. The former writer ends when it has
     /// written what it has.
     pub fn switch_to(&self, other: &Self) {
-        self.0.store(other.0.load_full());
+        let next = other.0.load_full();
+        if let (Some(former), Some(next)) = (self.0.swap(next.clone()), next) {
+            let left_out = std::mem::take(&mut *former.left_out.lock());
+            *next.left_out.lock() += left_out;
+            let pending = former.pending.clone();
+            pending.close();
+            next.pending.spawn(async move { pending.wait().await });
+        }
     }
 
-    /// Awaits `quiet`, which should end the sources of changes, and then the writing of all changes that are noted or
-    /// under way. Does neither without an audit log.
-    pub async fn written_after(&self, quiet: impl Future<Output = ()>) {
-        let Some(shared) = self.0.load_full() else { return };
-        quiet.await;
-        while shared.changes.free_places() < CHANGES_MAX {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+    pub fn is_on(&self) -> bool {
+        self.0.load().is_some()
+    }
+
+    /// Waits for the events that are noted now, but not for later ones.
+    pub async fn flush(&self) {
+        if let Some(shared) = self.0.load_full() {
+            shared.write(None).await;
         }
+    }
+
+    /// Waits until no change is under way and every event is written or counted in the log. `false` if the writer is
+    /// gone. Call it when the sources of changes have ended.
+    pub async fn finish(&self) -> bool {
+        let Some(shared) = self.0.load_full() else {
+            return true;
+        };
+        shared.pending.close();
+        shared.pending.wait().await;
+        let left_out = std::mem::take(&mut *shared.left_out.lock());
+        let last = (left_out > 0).then(|| shared.event(gap(Actor::default(), None), other(), left_out));
+        shared.write(last).await
     }
 
     pub(crate) fn basin(&self) -> Option<BasinName> {
@@ -141,8 +178,19 @@ impl Audit {
         }
         let mut first = Some(place);
         let (by, meta) = (ctx.actor(), meta.clone());
-        let proposed = tokio::spawn(async move {
-            let reply = meta.propose(command).await?;
+        let command: millrace_metadata::command::Command = command.into();
+        let name = command.name();
+        let proposed = shared.pending.clone().spawn(async move {
+            let reply = meta.propose(command).await.and_then(|response| {
+                let wrong = || MetaError::Unknown(format!("{name} received the response to a different command").into());
+                P::reply(response).ok_or_else(wrong)
+            });
+            if reply.as_ref().is_err_and(MetaError::may_have_happened) {
+                *shared.left_out.lock() += 1;
+                let action = gap(by.clone(), Some(Detail::UnknownOutcome { command: name }));
+                shared.note(first.take().flatten(), action, other());
+            }
+            let reply = reply?;
             let changes = Vec::from_iter(changed(&reply));
             for (operation, subject) in changes {
                 let place = match first.take() {
@@ -244,14 +292,53 @@ impl Shared {
             *left_out += 1;
             return;
         };
-        let event = Event {
+        let event = self.event(action, outcome, std::mem::take(&mut *left_out));
+        // An error: the node stops.
+        let _ = self.queue.send(Queued {
+            event: Some(event),
+            written: None,
+            _place: Some(place),
+            _pending: self.pending.token(),
+        });
+    }
+
+    /// Waits until the event and all before it are durable. `false` if the writer is gone.
+    async fn write(&self, event: Option<Event>) -> bool {
+        let (written, done) = oneshot::channel();
+        // On an error the sender is dropped.
+        let _ = self.queue.send(Queued {
+            event,
+            written: Some(written),
+            _place: None,
+            _pending: self.pending.token(),
+        });
+        done.await.is_ok()
+    }
+
+    fn event(&self, action: Action, outcome: &'static str, left_out: u64) -> Event {
+        Event {
             at: Rfc3339(self.env.now_ms()),
             node: self.node.0,
             action,
             outcome,
-            left_out: std::mem::take(&mut *left_out),
-        };
-        // An error: the node stops.
-        let _ = self.queue.send((event, place));
+            left_out,
+        }
     }
+}
+
+fn gap(by: Actor, detail: Option<Detail>) -> Action {
+    let subject = Subject {
+        detail: detail.map(Box::new),
+        ..Subject::default()
+    };
+    Action {
+        by,
+        operation: Some(GAP),
+        subject,
+    }
+}
+
+/// The outcome that says that it is unknown.
+fn other() -> &'static str {
+    ErrorCode::Other.as_str()
 }

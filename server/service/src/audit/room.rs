@@ -29,10 +29,6 @@ impl Room {
         }
     }
 
-    pub fn free_places(&self) -> usize {
-        self.places.available_permits()
-    }
-
     /// A place, if one is free now.
     pub fn free_place(&self) -> Option<Place> {
         let place = self.places.clone().try_acquire_owned().ok()?;

@@ -1,8 +1,9 @@
 use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
+use millrace_api::id::Incarnation;
 use millrace_api::proto::AppendInput;
-use millrace_metadata::command::SetVersion;
+use millrace_metadata::command::{InitCell, SetAuditRun, SetVersion};
 use millrace_metadata::version::VERSION_MAX;
 use millrace_raft::group::MetaOptions;
 use millrace_server_base::clock::CellClock;
@@ -195,4 +196,101 @@ async fn a_change_that_waited_for_the_audit_is_not_made_if_its_caller_lost_acces
     assert_eq!(meta.version().unwrap(), version);
     assert!(futures::poll!(session_end).is_ready());
     meta.shutdown().await;
+}
+
+async fn finalized_meta(dir: &tempfile::TempDir) -> Meta {
+    let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId::ALONE));
+    let meta = meta.await.unwrap();
+    meta.propose(SetVersion { version: VERSION_MAX }).await.unwrap();
+    meta
+}
+
+/// The nodes whose runs one round reports, while the events are written.
+async fn reported(run: &Run) -> Vec<u64> {
+    let (audit, mut writer) = audit();
+    let mut round = std::pin::pin!(run.report_ended(&audit));
+    let mut nodes = Vec::new();
+    while futures::poll!(&mut round).map(Result::unwrap).is_pending() {
+        for event in written(&mut writer) {
+            assert_eq!((&event["operation"], &event["left_out"]), (&json!(GAP), &json!(1)));
+            nodes.push(event["of_node"].as_u64().unwrap());
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+    nodes
+}
+
+#[tokio::test]
+async fn a_run_that_was_not_closed_is_reported_until_the_report_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let meta = finalized_meta(&dir).await;
+    let start = async || {
+        let run = Run::new(meta.clone(), &Env::system());
+        run.open().await.unwrap();
+        run
+    };
+    start().await.close().await.unwrap();
+    assert!(reported(&start().await).await.is_empty(), "a clean stop");
+
+    // That one has crashed. The next cannot write, and stops cleanly.
+    let unwritten = start().await;
+    let (stalled, _writer) = audit();
+    assert!(futures::FutureExt::now_or_never(unwritten.report_ended(&stalled)).is_none());
+    unwritten.close().await.unwrap();
+
+    let departed = SetAuditRun {
+        node: NodeId(9),
+        run: Incarnation(1),
+        since_ms: 1,
+        is_open: true,
+    };
+    meta.propose(departed).await.unwrap();
+    let run = start().await;
+    assert_eq!(reported(&run).await, [NodeId::ALONE.0, 9]);
+    assert!(reported(&run).await.is_empty());
+    assert_eq!(reported(&start().await).await, [NodeId::ALONE.0], "it crashed too");
+    meta.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_change_with_an_unknown_outcome_leaves_a_gap_and_a_refused_one_does_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let meta = finalized_meta(&dir).await;
+    let (audit, mut writer) = audit();
+    let propose = async |cell_id| {
+        let ctx = RequestContext::internal();
+        audit.propose(ctx, &meta, InitCell { cell_id }, |()| None).await
+    };
+    propose(1).await.unwrap();
+    assert!(!propose(2).await.unwrap_err().may_have_happened());
+    meta.shutdown().await;
+    assert!(propose(1).await.unwrap_err().may_have_happened());
+    let gap = json!({"node": 7, "operation": GAP, "command": "InitCell", "outcome": "other", "left_out": 1});
+    assert_eq!(written(&mut writer), [gap]);
+}
+
+#[tokio::test]
+async fn a_flush_ignores_later_changes_and_the_finish_waits_for_all() {
+    let (audit, mut writer) = audit();
+    let under_way = audit.begin(Actor::default(), "change", Subject::default()).await;
+    let under_way = under_way.without_place();
+    let mut flush = std::pin::pin!(audit.flush());
+    assert!(futures::poll!(&mut flush).is_pending());
+    written(&mut writer);
+    change(&audit).await;
+    assert!(futures::poll!(flush).is_ready());
+
+    (0..11).for_each(|_| refuse(&audit, "192.0.2.1:5"));
+    let mut finish = std::pin::pin!(audit.finish());
+    for count in [11, 0] {
+        assert!(futures::poll!(&mut finish).is_pending());
+        assert_eq!(written(&mut writer).len(), count);
+    }
+    drop(under_way);
+    assert!(futures::poll!(&mut finish).is_pending());
+    let last = json!({"node": 7, "operation": GAP, "outcome": "other", "left_out": 1});
+    assert_eq!(written(&mut writer), [last]);
+    assert!(finish.await);
+    drop(writer);
+    assert!(!audit.finish().await);
 }

@@ -17,8 +17,8 @@ use millrace_server_base::patience::{MayPass, retry};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::Queued;
 use super::event::Event;
-use super::room::Place;
 use crate::context::RequestContext;
 use crate::operations::Frontend;
 use crate::operations::types::{CreateBasin, CreateStream};
@@ -30,8 +30,9 @@ const REQUEST_TOKEN: &str = "the-audit-of-millrace";
 const KEPT: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 /// Metered bytes of a record beside its body.
 const RECORD_OVERHEAD: usize = 8;
-/// Before events are written again that could not be.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The first pause between two attempts to write, which then doubles. A stopping node has little time.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Why there can be no audit.
 #[derive(Debug, thiserror::Error)]
@@ -50,11 +51,11 @@ impl MayPass for AuditError {
 
 pub struct Writer {
     basin: BasinName,
-    events: mpsc::UnboundedReceiver<(Event, Place)>,
+    events: mpsc::UnboundedReceiver<Queued>,
 }
 
 impl Writer {
-    pub(super) fn new(basin: BasinName, events: mpsc::UnboundedReceiver<(Event, Place)>) -> Self {
+    pub(super) fn new(basin: BasinName, events: mpsc::UnboundedReceiver<Queued>) -> Self {
         Self { basin, events }
     }
 
@@ -139,22 +140,24 @@ impl Writer {
 
     /// Writes until cancelled, all that has come meanwhile at once.
     pub async fn run(mut self, frontend: Arc<Frontend>, stop: CancellationToken) {
-        let mut events: Vec<(Event, Place)> = Vec::new();
+        let mut events: Vec<Queued> = Vec::new();
         let written = async {
             while self.events.recv_many(&mut events, BATCH_RECORDS_MAX).await > 0 {
-                let records = events.iter().map(|(event, _)| record(event)).collect();
+                let records = events.iter().filter_map(|it| it.event.as_ref()).map(record).collect();
                 for batch in batches(records) {
                     self.write(&frontend, batch).await;
                 }
                 // Frees their places.
-                events.clear();
+                for written in events.drain(..).filter_map(|it| it.written) {
+                    let _ = written.send(());
+                }
             }
         };
         stop.run_until_cancelled(written).await;
     }
 
     async fn write(&self, frontend: &Frontend, batch: AppendBatch) {
-        let mut silent = false;
+        let (mut silent, mut pause) = (false, PAUSE_MIN);
         while let Err(error) = frontend
             .append(
                 RequestContext::internal(),
@@ -164,17 +167,25 @@ impl Writer {
             )
             .await
         {
-            if !silent {
+            if !silent && !frontend.draining() {
                 tracing::warn!(%error, "failed to write the audit log; events are queued for retry");
                 silent = true;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
     #[cfg(test)]
     pub(super) fn waiting(&mut self) -> Vec<Event> {
-        std::iter::from_fn(|| Some(self.events.try_recv().ok()?.0)).collect()
+        let mut events = Vec::new();
+        while let Ok(queued) = self.events.try_recv() {
+            events.extend(queued.event);
+            if let Some(written) = queued.written {
+                let _ = written.send(());
+            }
+        }
+        events
     }
 }
 

@@ -1,6 +1,8 @@
 //! Deletions of streams that no client asked for. Each is recorded in the audit log and counted.
 
 use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -13,7 +15,7 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::{Cause, StreamDeleter};
 
 use super::Frontend;
-use crate::audit::{Detail, Subject};
+use crate::audit::{Actor, Detail, Subject};
 use crate::context::RequestContext;
 
 /// Single deletions of one batch that are in flight. They leave room for requests in each write of the Raft log.
@@ -78,10 +80,19 @@ impl Frontend {
                 (Operation::DeleteStream, subject.with(Detail::Deletion { cause })),
             );
         }
+        let events = Arc::new(events);
+        let of_marked = events.clone();
         let reply = self.propose(RequestContext::internal(), command, move |reply| {
-            Vec::from_iter(marked(reply).iter().filter_map(|id| events.remove(id)))
+            Vec::from_iter(marked(reply).iter().filter_map(|id| of_marked.get(id).cloned()))
         });
-        let marked = marked(&reply.await?);
+        let reply = reply.await;
+        if reply.as_ref().is_err_and(MetaError::may_have_happened) {
+            for (operation, subject) in events.values() {
+                let entry = self.audit.begin(Actor::default(), operation.as_str(), subject.clone());
+                let _ = entry.await.around(ready(Err::<(), ()>(())), |()| true).await;
+            }
+        }
+        let marked = marked(&reply?);
         for (stream, cause) in streams.iter().filter(|(stream, _)| marked.contains(&stream.id)) {
             self.deletions.count(*cause);
             if *cause == Cause::Empty {

@@ -171,7 +171,10 @@ impl Frontend {
     /// Finds the stream, or creates it if the basin allows that. Concurrent first requests get the same
     /// stream. An importer creates none, and neither does a request whose key is of no use.
     async fn find_or_create(&self, lookup: Lookup<'_>) -> Result<Arc<StreamRecord>, ServiceError> {
-        self.admit()?;
+        // The audit log also takes the events of the requests that a stopping node finishes.
+        if !(lookup.ctx.is_internal() && self.audit.is_in(lookup.basin)) {
+            self.admit()?;
+        }
         if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
             && lookup.may_use(&record)

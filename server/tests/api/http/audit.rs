@@ -170,3 +170,13 @@ async fn every_stream_of_a_batched_deletion_has_one_event() {
     deleted.sort();
     assert_eq!(deleted, names);
 }
+
+#[tokio::test]
+async fn the_start_after_a_crash_reports_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = |settings: &mut Settings| settings.audit = Some("the-audit".parse().unwrap());
+    drop(TestNode::start_in(dir.path(), settings));
+    let node = TestNode::start_in(dir.path(), settings);
+    let gap = event(&Api::at(node.addr), "audit-gap", "other").await;
+    assert_eq!((&gap["left_out"], &gap["of_node"]), (&json!(1), &gap["node"]));
+}
