@@ -140,3 +140,13 @@ tests:
         eval_time: 33m
         exp_samples: [{labels: '{alertname="MillraceExpiryHeld",severity="warning"}', value: 1}]
       - {expr: ALERTS, eval_time: 34m, exp_samples: []}
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="millrace"}', values: 1 1}
+      - {series: 'millrace_condition{job="millrace",name="settings_differ"}', values: 0 1}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 0m, exp_samples: []}
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MillraceSettingsDiffer",severity="warning"}', value: 1}]

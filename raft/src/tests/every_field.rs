@@ -304,6 +304,7 @@ fn check_tables(codecs: &mut Codecs) {
     table::<StoredUsage>(codecs, "StoredUsage", Holder::Stream(stream));
     table::<UsageReports>(codecs, "UsageReports", node);
     table::<AuditRuns>(codecs, "AuditRun", node);
+    table::<DeclaredSettings>(codecs, "DeclaredSettings", node);
     table::<IndexProgressTable>(codecs, "StreamIndexProgress", ());
     table::<Summaries>(codecs, "StreamSummary", stream);
     table::<DueStreams>(

@@ -12,6 +12,7 @@ use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_base::deadline::sleep_until;
 use millrace_server_base::env::Env;
+use millrace_server_base::shared_settings::{Keep, Setting, SharedSettings};
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_stores::cell::Cell;
@@ -42,6 +43,7 @@ pub struct Runner {
     /// After this time, owners of an earlier release flush by themselves.
     pub flush_interval: Duration,
     pub schedule: Option<Schedule>,
+    pub settings: SharedSettings,
     /// Bytes per second for each backup.
     pub rate: Option<u64>,
 }
@@ -202,7 +204,7 @@ impl Runner {
         let created = self.create(&archive, &schedule.url, &progress, stats, cancel);
         let created = match created.await {
             Err(BackupError::Archive(error)) if error.is_full() => {
-                if let Err(error) = self.prune(&archive, schedule, true, cancel).await {
+                if let Err(error) = self.prune(&archive, true, cancel).await {
                     tracing::warn!(%error, "failed to make room in the backup target");
                 }
                 return Err(error.into());
@@ -210,7 +212,7 @@ impl Runner {
             created => created?,
         };
         known.note_backup(&self.env).await;
-        let trouble = match self.prune(&archive, schedule, false, cancel).await {
+        let trouble = match self.prune(&archive, false, cancel).await {
             Ok(()) | Err(BackupError::Canceled) => created
                 .unrepaired
                 .map(|file| format!("{file} is damaged, which earlier backups may need")),
@@ -225,13 +227,22 @@ impl Runner {
     async fn prune(
         &self,
         archive: &Archive,
-        schedule: &Schedule,
         is_target_full: bool,
         cancel: &CancellationToken,
     ) -> Result<(), BackupError> {
-        let keep_ms = u64::try_from(schedule.keep.as_millis()).unwrap_or(u64::MAX);
+        // A voter may have declared a longer time since the backup began.
+        unless_canceled(cancel, self.cell.meta.linearize()).await?;
+        let keep = if let Some(Keep::Exactly(keep)) = self.settings.keep(Setting::BackupKeep)? {
+            keep
+        } else {
+            tracing::warn!(
+                "keeping all backups, because a voter has not declared its backup-keep yet; start it or remove it"
+            );
+            Duration::MAX
+        };
+        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
         let options = PruneOptions {
-            keep: schedule.keep,
+            keep,
             now_ms: self.clock.time_for_age(keep_ms).unwrap_or(0),
             dry_run: false,
             is_target_full,

@@ -15,6 +15,7 @@ pub mod patience;
 pub mod process;
 pub mod read_ahead;
 pub mod rpc;
+pub mod shared_settings;
 pub mod socket;
 pub mod space;
 pub mod striped;

@@ -18,7 +18,9 @@ fn audited(settings: Settings) -> Settings {
 async fn events(cell: &Cell, operation: &str) -> Vec<Value> {
     let basin = BasinName::new("the-audit").unwrap();
     let all = bodies(cell.node(0), &basin, &stream("events"), 0).await;
-    let all = all.iter().map(|body| serde_json::from_str::<Value>(body).unwrap());
+    let all = all
+        .iter()
+        .map(|body| serde_json::from_str::<Value>(body).unwrap());
     all.filter(|event| event["operation"] == operation).collect()
 }
 
@@ -53,7 +55,11 @@ async fn a_change_that_ends_while_its_node_drains_is_recorded_and_only_a_crash_l
     let cell = Cell::start_with(audited).await;
     cell.finalize().await;
     let mut stopping = cell.guest(Role::Frontend).start().await.unwrap();
-    let entry = stopping.frontend.audit().begin(Actor::default(), "late", Subject::default()).await;
+    let entry = stopping
+        .frontend
+        .audit()
+        .begin(Actor::default(), "late", Subject::default())
+        .await;
     stopping.begin_stop();
     let drained = async {
         stopping.lifecycle.drained().await;
@@ -67,10 +73,16 @@ async fn a_change_that_ends_while_its_node_drains_is_recorded_and_only_a_crash_l
     let node = crashing.meta.node();
     crashing.kill().await;
     let runs = || cell.meta(0).state().at_once(|view| view.audit_runs()).unwrap();
-    eventually("its run is known", async || runs().iter().any(|(it, _)| *it == node)).await;
-    cell.meta(cell.leader().await).remove_member(node).await.unwrap();
+    eventually("its run is known", async || {
+        runs().iter().any(|(it, _)| *it == node)
+    })
+    .await;
+    cell.meta(cell.leader().await).remove(node).await.unwrap();
     eventually("only the voters have runs", async || runs().len() == 3).await;
     let gaps = events(&cell, "audit-gap").await;
-    assert_eq!(Vec::from_iter(gaps.iter().map(|gap| &gap["of_node"])), [&json!(node.0)]);
+    assert_eq!(
+        Vec::from_iter(gaps.iter().map(|gap| &gap["of_node"])),
+        [&json!(node.0)]
+    );
     cell.stop_all().await;
 }

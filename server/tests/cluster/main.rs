@@ -30,6 +30,7 @@ mod resend;
 mod restore;
 mod retire;
 mod security;
+mod shared_settings;
 mod sidelined;
 mod speculation;
 mod status;

@@ -313,6 +313,14 @@ groups:
           description: Correct auth, auth-metrics or audit on the node, or change them for the cluster.
           runbook: docs/operate/troubleshooting.md#conditions
 
+      - alert: MillraceSettingsDiffer
+        expr: millrace_condition{job=~".*millrace.*",name="settings_differ"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} sees voters that would keep data for different times'
+          description: Give every voter the same value of the setting that /readyz names.
+          runbook: docs/operate/troubleshooting.md#conditions
+
       - alert: MillraceCertificateExpiresIn30Days
         expr: millrace_condition{job=~".*millrace.*",name="certificate_ends"} > 0
         labels: {severity: warning}

@@ -54,6 +54,7 @@ const SYSTEM_ROWS: &[(&[u8], &str)] = &[
     (b"usage_stored/", "StoredUsage"),
     (b"usage_reports/", "UsageReports"),
     (b"audit_run/", "AuditRun"),
+    (b"declared_settings/", "DeclaredSettings"),
     (b"security_set", "SecuritySet"),
     (b"security", "Security"),
     (b"issued_token/", "IssuedToken"),

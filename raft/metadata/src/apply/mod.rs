@@ -142,6 +142,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::RegisterWorker(c) => workers::register(txn, c),
         Command::ForgetWorker(c) => workers::forget(txn, c),
         Command::SetDuties(c) => workers::set_duties(txn, c),
+        Command::DeclareSettings(c) => workers::declare_settings(txn, c),
         Command::ForgetFrontend(c) => cell::forget_frontend(txn, c),
         Command::ExpireNode(c) => cell::expire_node(txn, c, at),
         Command::RaiseSecurity(c) => security::raise(txn, c),

@@ -6,9 +6,9 @@ use millrace_api::id::NodeId;
 use super::Outcome;
 use super::cell::register_node;
 use super::channel::free_channels;
-use crate::command::{ForgetWorker, RegisterWorker, Response, SetDuties};
+use crate::command::{DeclareSettings, ForgetWorker, RegisterWorker, Response, SetDuties};
 use crate::refused::Refused;
-use crate::state::table::{Channels, Nodes, ReadTable, UsageReports};
+use crate::state::table::{Channels, DeclaredSettings, Nodes, ReadTable, UsageReports};
 use crate::state::txn::Txn;
 
 pub fn register(txn: &mut Txn<'_>, c: &RegisterWorker) -> Outcome<Response> {
@@ -50,6 +50,11 @@ pub fn set_duties(txn: &mut Txn<'_>, c: &SetDuties) -> Outcome<Response> {
         record.duties = Some(c.duties);
         txn.write::<Nodes>(&c.node, &record);
     }
+    Ok(Response::Done)
+}
+
+pub fn declare_settings(txn: &mut Txn<'_>, c: &DeclareSettings) -> Outcome<Response> {
+    txn.write::<DeclaredSettings>(&c.node, &c.settings);
     Ok(Response::Done)
 }
 

@@ -65,7 +65,13 @@ impl Proto<pb::StoredUsage> for Readings {
             before = reading.minute;
             [minutes.into(), reading.bytes]
         };
-        let triple = |it: Accrual| [it.second.into(), it.byte_seconds as u64, (it.byte_seconds >> 64) as u64];
+        let triple = |it: Accrual| {
+            [
+                it.second.into(),
+                it.byte_seconds as u64,
+                (it.byte_seconds >> 64) as u64,
+            ]
+        };
         pb::StoredUsage {
             readings: self.iter().flat_map(pair).collect(),
             accruals: self.iter().filter_map(|it| it.accrual).flat_map(triple).collect(),

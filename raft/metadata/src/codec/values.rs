@@ -10,7 +10,7 @@ use millrace_api::position::StreamPosition;
 use super::{DecodeError, Proto, from_proto};
 use crate::id::{ClusterId, DirectoryId};
 use crate::pb;
-use crate::record::{AuditRun, Duties, Fencing, Owner, Security, Slot};
+use crate::record::{AuditRun, DeclaredSetting, Duties, Fencing, Owner, Security, Slot};
 use crate::version::Version;
 
 newtypes! {
@@ -23,8 +23,13 @@ newtypes! {
     Version.0 = u32;
 }
 
+tuples! {
+    Vec<DeclaredSetting> = pb::DeclaredSettings { settings };
+}
+
 messages! {
     AuditRun = pb::AuditRun { run, since_ms };
+    DeclaredSetting = pb::DeclaredSetting { name, value };
     Duties = pb::Duties { channels, skipped_tasks };
     Fencing = pb::Fencing { token, seq_num, closed_at };
     Owner = pb::Owner { node, incarnation };

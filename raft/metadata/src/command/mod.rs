@@ -205,6 +205,7 @@ commands! {
     RegisterWorker in Workers => NodeRegistered, Response::NodeRegistered(reply) => reply;
     ForgetWorker in Workers => (), Response::Done => ();
     SetDuties in Duties => (), Response::Done => ();
+    DeclareSettings in SharedSettings => (), Response::Done => ();
     RaiseSecurity in RecordedSecurity => (), Response::Done => ();
     SetSecurity in RecordedSecurity => (), Response::Done => ();
     SetAuditRun in AuditRuns => (), Response::Done => ();

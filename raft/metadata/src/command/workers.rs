@@ -3,7 +3,7 @@
 use millrace_api::id::{Incarnation, NodeId};
 
 use super::RegisterNode;
-use crate::record::Duties;
+use crate::record::{DeclaredSetting, Duties};
 
 /// Registers a node that owns channels but never votes. It comes and goes without an operator. Refused for a node that
 /// is registered as anything else.
@@ -28,4 +28,11 @@ pub struct SetDuties {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub duties: Duties,
+}
+
+/// Replaces the settings that a node has declared. They outlast its restarts, so that they count while it is down.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeclareSettings {
+    pub node: NodeId,
+    pub settings: Vec<DeclaredSetting>,
 }

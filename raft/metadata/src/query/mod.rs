@@ -8,6 +8,7 @@ mod inventory;
 mod offers;
 mod security;
 mod segments;
+mod settings;
 mod tokens;
 mod uptime;
 mod usage;

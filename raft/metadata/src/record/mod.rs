@@ -10,6 +10,7 @@ mod producers;
 mod quota;
 mod security;
 pub mod segment;
+mod settings;
 mod token;
 mod uptime;
 pub mod usage;
@@ -35,6 +36,7 @@ pub use self::phase::{ChannelPhase, heir};
 pub use self::producers::{PRODUCERS_MAX, ProducerEntry, Producers};
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::{AuditRun, Security};
+pub use self::settings::DeclaredSetting;
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
 pub use self::uptime::{Period, Uptime, Uptimes};
 

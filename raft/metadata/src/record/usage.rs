@@ -197,7 +197,8 @@ pub struct Readings(Vec<Reading>);
 impl Readings {
     /// `None` unless each is later than the one before, and all or none have an accrual.
     pub fn new(readings: Vec<Reading>) -> Option<Self> {
-        let is_ordered = readings.is_sorted_by(|a, b| a.minute < b.minute && a.accrual.is_some() == b.accrual.is_some());
+        let is_ordered =
+            readings.is_sorted_by(|a, b| a.minute < b.minute && a.accrual.is_some() == b.accrual.is_some());
         is_ordered.then_some(Self(readings))
     }
 

@@ -22,6 +22,7 @@
 /// | | `usage_stored/`, `b` and basin name, or `s` and stream id u128 | `StoredUsage` |
 /// | | `usage_reports/`, node u64 | `UsageReports` |
 /// | | `audit_run/`, node u64 | `AuditRun` |
+/// | | `declared_settings/`, node u64 | `DeclaredSettings` |
 /// | | `stream_index_progress` | `StreamIndexProgress` |
 /// | | `stream_index/s`, stream id u128 | `StreamSummary` |
 /// | | `stream_index/d`, time in ms u64, stream id u128 | `StreamIndexEntry`: retention or delete-on-empty is due then |

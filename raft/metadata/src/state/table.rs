@@ -228,6 +228,15 @@ table! {
     key () => SECURITY_SET.to_vec(), _bytes => Ok(());
     row pb::SecuritySet;
 }
+impl DeclaredSettings {
+    pub const PREFIX: &[u8] = b"declared_settings/";
+}
+table! {
+    DeclaredSettings in System: NodeId => Vec<DeclaredSetting>;
+    key node => [Self::PREFIX, &node.0.to_be_bytes()].concat(),
+        bytes => Ok(NodeId(u64::from_be_bytes(whole(behind(Self::PREFIX, bytes)?)?)));
+    row pb::DeclaredSettings;
+}
 impl AuditRuns {
     pub const PREFIX: &[u8] = b"audit_run/";
 }

@@ -168,12 +168,13 @@ fn owning() -> BoxedStrategy<Command> {
         } else {
             RegisterFrontend(register(node, incarnation)).into()
         }),
-        1 => (4u64..6, 1u128..4, 0u32..3).prop_map(|(node, incarnation, kind)| {
+        1 => (4u64..6, 1u128..4, 0u32..4).prop_map(|(node, incarnation, kind)| {
             let (registration, node, incarnation) = (register(node, incarnation), NodeId(node), Incarnation(incarnation));
             let duties = millrace_metadata::record::Duties { channels: 2, skipped_tasks: 5 };
             match kind {
                 0 => RegisterWorker(registration).into(),
                 1 => ForgetWorker { node, incarnation }.into(),
+                2 => DeclareSettings { node, settings: vec![DeclaredSetting { name: "keep".into(), value: 1 }] }.into(),
                 _ => SetDuties { node, incarnation, duties }.into(),
             }
         }),
@@ -384,7 +385,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         }
         Command::IndexStreams(_) | Command::RebuildStreamIndex(_) => *command = CompareState {}.into(),
         Command::SumState(_) | Command::RelocateZone(_) => *command = CompareState {}.into(),
-        Command::SetAuditRun(_) => *command = CompareState {}.into(),
+        Command::SetAuditRun(_) | Command::DeclareSettings(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {
             *command = CompareState {}.into();

@@ -25,7 +25,12 @@ pub fn commands() -> BoxedStrategy<Command> {
         drawn().prop_map(|security| Command::from(RaiseSecurity(security))),
         drawn().prop_map(|security| Command::from(SetSecurity(security))),
         (1u64..3, 1u128..3, any::<bool>()).prop_map(|(node, run, is_open)| {
-            Command::from(SetAuditRun { node: NodeId(node), run: Incarnation(run), since_ms: 1, is_open })
+            Command::from(SetAuditRun {
+                node: NodeId(node),
+                run: Incarnation(run),
+                since_ms: 1,
+                is_open,
+            })
         }),
     ]
     .boxed()

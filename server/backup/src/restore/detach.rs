@@ -3,7 +3,7 @@
 //! | rows | become |
 //! |---|---|
 //! | cell, zones | those of the new stores |
-//! | nodes, their usage reports | none |
+//! | nodes, their usage reports and declared settings | none |
 //! | channels | free, with nothing to replay. Epochs and flushes count on, so new objects get new keys. Closing ones are open |
 //! | open streams | dormant at their flushed tail, with all writers forgotten |
 //! | dead objects | none: a backup does not have them |
@@ -65,6 +65,7 @@ const DROPPED: &[&[u8]] = &[
     table::WATCH,
     table::UPTIME,
     table::USAGE_REPORTS,
+    table::DeclaredSettings::PREFIX,
     table::STREAM_INDEX,
     table::STREAM_INDEX_PROGRESS,
 ];

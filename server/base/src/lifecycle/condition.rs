@@ -221,6 +221,14 @@ pub static SECURITY_DIFFERS: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// The voters differ in a setting by which one node deletes for all, for longer than a rolling restart takes.
+pub static SETTINGS_DIFFER: Rule = rule(
+    "settings_differ",
+    Level::WARN,
+    10 * MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
 /// The limits file cannot be reloaded. The previous limits stay in force, but the next start would fail.
 pub static LIMITS_INVALID: Rule = rule("limits_invalid", Level::ERROR, 10, Unready::Never, Status::Remark);
 /// The leader sees that nodes have different limits, for longer than it takes to roll out a file.
@@ -254,7 +262,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 40] = [
+pub static RULES: [&Rule; 41] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -290,6 +298,7 @@ pub static RULES: [&Rule; 40] = [
     &LIMITS_INVALID,
     &LIMITS_DIFFER,
     &SECURITY_DIFFERS,
+    &SETTINGS_DIFFER,
     &BACKUP_FAILING,
     &CACHE_UNUSED,
     &CACHE_STORE_UNUSABLE,

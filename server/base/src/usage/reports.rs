@@ -197,7 +197,10 @@ impl Reports {
 }
 
 fn has_basins(report: &RecordUsage) -> bool {
-    report.stored.iter().any(|(holder, _)| matches!(holder, Holder::Basin(_)))
+    report
+        .stored
+        .iter()
+        .any(|(holder, _)| matches!(holder, Holder::Basin(_)))
 }
 
 fn minute_of(ms: u64) -> u32 {
@@ -383,7 +386,10 @@ mod tests {
         reports.note_stored(1, vec![(basin.clone(), 5)]);
         reports.send().await.unwrap();
         let reading = reports.meta.state().stored(&basin).unwrap().latest().unwrap();
-        assert_eq!((reading.minute, reading.accrual.unwrap().second), (30_000_000, 42));
+        assert_eq!(
+            (reading.minute, reading.accrual.unwrap().second),
+            (30_000_000, 42)
+        );
 
         reports.usage.basin_did(&name(), Counter::CheckTail);
         reports.gather(1);

@@ -131,7 +131,8 @@ pub fn byte_hours(readings: &Readings, period: Period, until_secs: u64) -> Metri
     let [start, end] = [minutes.start, minutes.end].map(|minute| (u64::from(minute) * 60).min(until_secs));
     let point = |hour: u32| {
         let at_midnight = totals.at((hour - hour % DAY_SECS).into());
-        let of_day = |secs: u64| totals.at(secs.clamp(start, end)).saturating_sub(at_midnight) / u128::from(HOUR_SECS);
+        let of_day =
+            |secs: u64| totals.at(secs.clamp(start, end)).saturating_sub(at_midnight) / u128::from(HOUR_SECS);
         let value = of_day(u64::from(hour) + u64::from(HOUR_SECS)) - of_day(hour.into());
         (value > 0).then(|| (hour, u64::try_from(value).unwrap_or(u64::MAX)))
     };

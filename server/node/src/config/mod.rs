@@ -320,8 +320,8 @@ pub struct Settings {
 
     /// How long the audit log keeps events [default: unchanged; 400 days for a new audit log]
     ///
-    /// Applied when a voter or a standalone node starts, also to existing events. Set the same value on every
-    /// voter; other nodes ignore it. The API cannot change it.
+    /// Applies also to existing events. In a cluster, the longest value of any voter applies, and shortening it
+    /// requires the setting on every voter; other nodes ignore it. The API cannot change it.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_AUDIT_RETENTION",
           value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
           hide_short_help = true)]
@@ -769,7 +769,7 @@ pub struct Settings {
     /// How long backups in the scheduled target are kept [default: 30d]
     ///
     /// Older ones are pruned after each scheduled backup, including those made by hand. The newest is always
-    /// kept. To keep all, set 100y. Requires --backup.
+    /// kept. To keep all, set 100y. In a cluster, the longest value of any voter applies. Requires --backup.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_BACKUP_KEEP",
           value_parser = humantime::parse_duration, help_heading = "Backup", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]

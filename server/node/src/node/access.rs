@@ -57,6 +57,26 @@ pub async fn begin(
         AuthConfig::Tokens { .. } if is_member => {
             tracing::info!("using the access tokens of the account's home, and not this node's root token");
         }
+        AuthConfig::Tokens { root_token, .. }
+            if !security::is_voter(meta) && security::has_had_tokens(meta)? =>
+        {
+            let secret = match root_token {
+                RootToken::Given(secret) => Some(secret.hash()),
+                RootToken::File(path) => Some(root::read(path)?.hash()),
+                RootToken::Generated => None,
+            };
+            if let Some(hash) = secret
+                && meta
+                    .state()
+                    .access_token_like(&hash)
+                    .map_err(MetaError::from)?
+                    .is_none()
+            {
+                tracing::warn!(
+                    "ignoring this node's root token, which is not the cluster's; only a voter replaces the root token"
+                );
+            }
+        }
         AuthConfig::Tokens { root_token, .. } => {
             settle_version(config, context).await?;
             let is_durable = config.metadata == MetadataMode::Disk;
@@ -105,12 +125,10 @@ pub async fn begin(
         let policy = Policy::learn(security::configured(config), cluster, meta, env).await?;
         let enforced = policy.enforced()?;
         tokens.require(enforced.tokens, enforced.metrics);
-        let mut audit_retention = config.audit_retention;
-        if audit_retention.is_some() && !policy.is_voter() {
+        if config.audit_retention.is_some() && !policy.is_voter() {
             tracing::warn!(
                 "ignoring audit-retention: only voters change the cluster's audit log; set it on the voters"
             );
-            audit_retention = None;
         }
         follower = Some(Follower {
             policy,
@@ -119,7 +137,7 @@ pub async fn begin(
             audit: enforced
                 .audit
                 .filter(|basin| config.audit.as_ref() == Some(basin)),
-            audit_retention,
+            settings: context.shared_settings.clone(),
         });
     }
     tasks.spawn(tokens.clone().run(context.stop.serving.clone()));

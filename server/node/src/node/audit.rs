@@ -9,6 +9,7 @@ use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
+use millrace_server_base::shared_settings::Keep;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use millrace_server_service::audit::{Actor, Audit, Run, Subject, Writer};
 use millrace_server_service::operations::Frontend;
@@ -72,15 +73,14 @@ pub(super) async fn finish(audit: &Audit, run: &Run) {
 /// An audit log whose events are queued until the node can append.
 pub(super) struct PendingLog {
     basin: BasinName,
-    retention: Option<Duration>,
     writer: Writer,
 }
 
 impl PendingLog {
     /// A new basin needs the account's home, which may be down, or need this node to serve.
-    async fn open_later(self, frontend: Arc<Frontend>, stop: CancellationToken) {
+    async fn open_later(self, frontend: Arc<Frontend>, retention: Option<Keep>, stop: CancellationToken) {
         tracing::warn!(basin = %self.basin, "the audit basin is not created yet; queueing its events and retrying");
-        match self.writer.prepare(&frontend, self.retention).await {
+        match self.writer.prepare(&frontend, retention).await {
             Ok(()) => self.writer.run(frontend, stop).await,
             Err(error) => {
                 tracing::error!(%error, "failed to open the audit log; its events are lost until a restart");
@@ -91,19 +91,15 @@ impl PendingLog {
 
 /// In a cluster, the settings of `security` replace the node's own.
 pub(super) fn new(context: &NodeContext, security: Option<&Follower>) -> (Audit, Option<PendingLog>) {
-    let (basin, retention) = match security {
-        Some(security) => (security.audit.clone(), security.audit_retention),
-        None => (context.config.audit.clone(), context.config.audit_retention),
+    let basin = match security {
+        Some(security) => security.audit.clone(),
+        None => context.config.audit.clone(),
     };
     let Some(basin) = basin else {
         return (Audit::default(), None);
     };
     let (audit, writer) = Audit::new(basin.clone(), context.node, context.env.clone());
-    let log = PendingLog {
-        basin,
-        retention,
-        writer,
-    };
+    let log = PendingLog { basin, writer };
     (audit, Some(log))
 }
 
@@ -120,15 +116,19 @@ impl Components<'_> {
         let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.channels);
         if let Some(log) = log {
             wait_for_deletion(&context.meta, &log.basin, self.runner.run(self.deletion())).await?;
+            let retention = match &security {
+                Some(security) => security.policy.audit_retention(&context.shared_settings)?,
+                None => context.config.audit_retention.map(Keep::Exactly),
+            };
             let is_joined = matches!(context.clusters.account(), Ok(Some(_)));
             tokio::select! {
                 biased;
-                prepared = log.writer.prepare(frontend, log.retention) => {
+                prepared = log.writer.prepare(frontend, retention) => {
                     prepared?;
                     tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
                 }
                 () = sleep(HOME_TIMEOUT), if is_joined => {
-                    tasks.spawn(log.open_later(frontend.clone(), stop.clone()));
+                    tasks.spawn(log.open_later(frontend.clone(), retention, stop.clone()));
                 }
             }
         }

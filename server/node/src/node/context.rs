@@ -10,6 +10,7 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::memory::Memory;
+use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_base::space::Space;
 use millrace_server_base::traces::Tracer;
 use millrace_server_base::ttl::Ttls;
@@ -32,6 +33,7 @@ use crate::config::{NodeConfig, Role};
 /// What a node has once its metadata is open.
 pub(crate) struct NodeContext {
     pub config: NodeConfig,
+    pub shared_settings: SharedSettings,
     pub node: NodeId,
     pub role: Role,
     /// Whether there are other nodes, or may be.

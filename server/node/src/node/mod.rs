@@ -16,6 +16,7 @@ mod monitoring;
 mod port;
 pub mod recover;
 mod routes;
+mod shared_settings;
 mod space;
 mod storage;
 mod stores;
@@ -260,6 +261,7 @@ impl Node {
         );
         let context = NodeContext {
             clusters: Arc::new(clusters),
+            shared_settings: shared_settings::new(&config, meta.clone()),
             config,
             node: membership.node(),
             role,
@@ -353,11 +355,13 @@ impl Node {
         let (ownership, control) = taken_over?;
 
         // What must exist before the first request.
+        node.declare_settings(&mut tasks).await?;
         let policy = security.as_ref().map(|security| security.policy.clone());
         node.start_audit(audit_log, security, &audit_run, has_new_root, &mut tasks)
             .await?;
         if let Some(path) = &config.init_file {
             let mut declaration = Declaration::read(path)?;
+            declaration.drop_contested(&context.shared_settings, meta)?;
             let deferred = declaration.take_deferred(&node.frontend).await;
             tasks.spawn(deferred.apply_later(node.frontend.clone()));
             let converged = declaration.apply(&node.frontend).await?;

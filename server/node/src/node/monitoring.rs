@@ -81,6 +81,7 @@ impl Components<'_> {
             express: self.stores.express.clone(),
             control,
             policy,
+            settings: context.shared_settings.clone(),
             space: context.space.clone(),
             limits: frontend.limits().clone(),
             backups: self.backups.clone(),

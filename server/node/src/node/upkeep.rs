@@ -117,6 +117,7 @@ impl Components<'_> {
             own: self.context.config.own_places(),
             flush_interval: self.context.config.flush.interval,
             schedule: self.context.config.backup.clone(),
+            settings: self.context.shared_settings.clone(),
             rate: self.context.config.backup_rate,
         };
         tasks.spawn(runner.run(orders));

@@ -9,7 +9,9 @@ use millrace_metadata::record::Security;
 use millrace_raft::error::MetaError;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_service::audit::Audit;
+use millrace_server_base::patience::retry;
+use millrace_server_base::shared_settings::{Keep, SharedSettings};
+use millrace_server_service::audit::{self, Audit};
 use millrace_server_service::auth::Tokens;
 use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
@@ -29,8 +31,7 @@ pub struct Follower {
     pub env: Env,
     /// The node's own audit basin, unless the cluster has another one.
     pub audit: Option<BasinName>,
-    /// `None` on a node that does not vote.
-    pub audit_retention: Option<Duration>,
+    pub settings: SharedSettings,
 }
 
 impl Follower {
@@ -48,14 +49,15 @@ impl Follower {
             tokens,
             env,
             audit,
-            audit_retention,
+            settings,
         } = self;
         let mut auditing = Auditing {
             basin: audit,
             policy: policy.clone(),
             frontend: frontend.clone(),
             env,
-            retention: audit_retention,
+            retention: None,
+            settings,
             writers: JoinSet::new(),
             stop: stop.clone(),
         };
@@ -121,7 +123,9 @@ struct Auditing {
     frontend: Arc<Frontend>,
     env: Env,
     basin: Option<BasinName>,
-    retention: Option<Duration>,
+    settings: SharedSettings,
+    /// What this node has last applied to the log in `basin`.
+    retention: Option<Keep>,
     writers: JoinSet<()>,
     stop: CancellationToken,
 }
@@ -130,8 +134,23 @@ impl Auditing {
     async fn run(mut self, mut pause: Duration) {
         loop {
             sleep(pause).await;
-            pause = self.step().await;
+            pause = self.step().await.max(self.follow_retention().await);
         }
+    }
+
+    /// Applies `audit-retention` when the voters' values or the voters change. Returns the time until the next step.
+    async fn follow_retention(&mut self) -> Duration {
+        let Some(basin) = &self.basin else { return INTERVAL };
+        let wanted = self.policy.audit_retention(&self.settings).unwrap_or_default();
+        if wanted.is_some()
+            && wanted != self.retention
+            && let Err(error) = retry(|| audit::configure(&self.frontend, basin, wanted)).await
+        {
+            tracing::warn!(%error, "failed to apply audit-retention; will retry");
+            return AUDIT_PAUSE;
+        }
+        self.retention = wanted;
+        INTERVAL
     }
 
     /// Returns the time until the next step. A basin that cannot be used does not end the node: no node would start any
@@ -144,6 +163,7 @@ impl Auditing {
         let mut next = Audit::default();
         if let Some(basin) = &wanted {
             let (audit, writer) = Audit::new(basin.clone(), self.policy.meta.node(), self.env.clone());
+            self.retention = self.policy.audit_retention(&self.settings).unwrap_or_default();
             if let Err(error) = writer.prepare(&self.frontend, self.retention).await {
                 tracing::error!(%error, "failed to open the cluster's audit log; will retry");
                 return AUDIT_PAUSE;

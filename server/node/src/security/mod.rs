@@ -29,6 +29,7 @@ use millrace_raft::group::Meta;
 pub use self::follow::Follower;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::retry;
+use millrace_server_base::shared_settings::{Keep, Setting, SharedSettings};
 
 use crate::config::{AuthConfig, ClusterConfig, NodeConfig};
 
@@ -58,6 +59,13 @@ pub fn configured(config: &NodeConfig) -> Security {
 /// Whether a node was ever started with `auth = tokens` on these metadata.
 pub fn has_had_tokens(meta: &Meta) -> Result<bool, MetaError> {
     Ok(meta.state().at_once(|state| state.has_had_root_token())?)
+}
+
+pub fn is_voter(meta: &Meta) -> bool {
+    let members = meta.members();
+    members
+        .iter()
+        .any(|member| member.voter && member.node == meta.node())
 }
 
 /// What one node of a cluster has to enforce.
@@ -104,10 +112,14 @@ impl Policy {
     }
 
     pub fn is_voter(&self) -> bool {
-        let members = self.meta.members();
-        members
-            .iter()
-            .any(|member| member.voter && member.node == self.meta.node())
+        is_voter(&self.meta)
+    }
+
+    /// `None` leaves it unchanged. Only voters change it.
+    pub fn audit_retention(&self, settings: &SharedSettings) -> Result<Option<Keep>, MetaError> {
+        Ok(settings
+            .keep(Setting::AuditRetention)?
+            .filter(|_| self.is_voter()))
     }
 
     /// Adds `wanted` to the cluster's settings, if they lack some of it and this node may.

@@ -45,7 +45,12 @@ pub(super) fn asked(period: Option<UsagePeriod>) -> Result<Asked, ServiceError> 
             )));
         }
     };
-    Ok(Asked { start, end, interval, byte_hours: false })
+    Ok(Asked {
+        start,
+        end,
+        interval,
+        byte_hours: false,
+    })
 }
 
 pub(super) fn response(metrics: Vec<Metric>) -> UsageResponse {

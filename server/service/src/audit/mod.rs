@@ -45,7 +45,7 @@ use self::room::{Place, Room};
 pub use self::run::Run;
 use self::sampling::Sampling;
 pub(crate) use self::writer::batches;
-pub use self::writer::{AuditError, Writer};
+pub use self::writer::{AuditError, Writer, configure};
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 
@@ -182,7 +182,9 @@ impl Audit {
         let name = command.name();
         let proposed = shared.pending.clone().spawn(async move {
             let reply = meta.propose(command).await.and_then(|response| {
-                let wrong = || MetaError::Unknown(format!("{name} received the response to a different command").into());
+                let wrong = || {
+                    MetaError::Unknown(format!("{name} received the response to a different command").into())
+                };
                 P::reply(response).ok_or_else(wrong)
             });
             if reply.as_ref().is_err_and(MetaError::may_have_happened) {

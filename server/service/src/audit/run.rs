@@ -75,7 +75,10 @@ impl Run {
     }
 
     fn recorded(&self) -> Result<Option<AuditRun>, MetaError> {
-        let own = self.runs()?.into_iter().find(|(node, _)| *node == self.meta.node());
+        let own = self
+            .runs()?
+            .into_iter()
+            .find(|(node, _)| *node == self.meta.node());
         Ok(own.map(|(_, run)| run))
     }
 

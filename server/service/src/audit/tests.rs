@@ -212,7 +212,10 @@ async fn reported(run: &Run) -> Vec<u64> {
     let mut nodes = Vec::new();
     while futures::poll!(&mut round).map(Result::unwrap).is_pending() {
         for event in written(&mut writer) {
-            assert_eq!((&event["operation"], &event["left_out"]), (&json!(GAP), &json!(1)));
+            assert_eq!(
+                (&event["operation"], &event["left_out"]),
+                (&json!(GAP), &json!(1))
+            );
             nodes.push(event["of_node"].as_u64().unwrap());
         }
         sleep(Duration::from_millis(1)).await;
@@ -248,7 +251,11 @@ async fn a_run_that_was_not_closed_is_reported_until_the_report_is_written() {
     let run = start().await;
     assert_eq!(reported(&run).await, [NodeId::ALONE.0, 9]);
     assert!(reported(&run).await.is_empty());
-    assert_eq!(reported(&start().await).await, [NodeId::ALONE.0], "it crashed too");
+    assert_eq!(
+        reported(&start().await).await,
+        [NodeId::ALONE.0],
+        "it crashed too"
+    );
     meta.shutdown().await;
 }
 

@@ -14,6 +14,7 @@ use millrace_api::name::{BasinName, RequestToken, StreamName};
 use millrace_api::proto::{AppendInput, AppendRecord};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::{MayPass, retry};
+use millrace_server_base::shared_settings::Keep;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -60,11 +61,11 @@ impl Writer {
     }
 
     /// Creates the basin and the stream, if they are not there. Without a `retention` the stream keeps the one it has.
-    pub async fn prepare(&self, frontend: &Frontend, retention: Option<Duration>) -> Result<(), AuditError> {
+    pub async fn prepare(&self, frontend: &Frontend, retention: Option<Keep>) -> Result<(), AuditError> {
         retry(|| self.create(frontend, retention)).await
     }
 
-    async fn create(&self, frontend: &Frontend, retention: Option<Duration>) -> Result<(), AuditError> {
+    async fn create(&self, frontend: &Frontend, retention: Option<Keep>) -> Result<(), AuditError> {
         let ctx = RequestContext::internal();
         let token = Some(RequestToken::new(REQUEST_TOKEN).expect("it is a token"));
         let basin = CreateBasin {
@@ -83,7 +84,7 @@ impl Writer {
         let plain = frontend.ensure_basin(ctx, self.basin.clone(), CreateBasin::default());
         plain.await.map_err(failed)?;
         let config = StreamConfig {
-            retention: Some(RetentionPolicy::Age(retention.unwrap_or(KEPT).as_secs())),
+            retention: Some(retention_after(RetentionPolicy::Age(KEPT.as_secs()), retention)),
             ..StreamConfig::default()
         };
         let stream = CreateStream {
@@ -91,51 +92,13 @@ impl Writer {
             request_token: token,
         };
         match frontend
-            .create_stream(ctx, &self.basin, self.stream(), stream)
+            .create_stream(ctx, &self.basin, stream_name(), stream)
             .await
         {
             // Another release may have created it in another way.
             Err(error) if !is_taken(&error) => Err(failed(error)),
-            _ => self.configure(frontend, retention).await.map_err(failed),
+            _ => configure(frontend, &self.basin, retention).await.map_err(failed),
         }
-    }
-
-    /// Sets the retention, and undoes what earlier releases let clients set that would refuse events or delete the stream.
-    async fn configure(&self, frontend: &Frontend, retention: Option<Duration>) -> Result<(), ServiceError> {
-        let stream = self.stream();
-        let config = frontend.stream_config(&self.basin, &stream).await?.config;
-        if retention.is_none()
-            && let RetentionPolicy::Age(secs) = config.retention
-            && secs < KEPT.as_secs()
-        {
-            tracing::warn!(
-                basin = %self.basin,
-                retention_secs = secs,
-                "the audit log keeps events for less than the default of 400 days; to change that, set \
-                 audit-retention on a voter or standalone node"
-            );
-        }
-        let mut change = StreamReconfiguration::default();
-        let retention = retention.map(|age| RetentionPolicy::Age(age.as_secs()));
-        if let Some(retention) = retention.filter(|it| *it != config.retention) {
-            change.retention = Patch::Set(retention);
-        }
-        if config.timestamping_mode == TimestampingMode::ClientRequire {
-            change.timestamping_mode = Patch::Clear;
-        }
-        if config.delete_on_empty_min_age_secs > 0 {
-            change.delete_on_empty_min_age_secs = Patch::Clear;
-        }
-        if change != StreamReconfiguration::default() {
-            frontend
-                .reconfigure_stream(RequestContext::internal(), &self.basin, &stream, change.into())
-                .await?;
-        }
-        Ok(())
-    }
-
-    fn stream(&self) -> StreamName {
-        StreamName::new(STREAM).expect("it is a name")
     }
 
     /// Writes until cancelled, all that has come meanwhile at once.
@@ -143,7 +106,11 @@ impl Writer {
         let mut events: Vec<Queued> = Vec::new();
         let written = async {
             while self.events.recv_many(&mut events, BATCH_RECORDS_MAX).await > 0 {
-                let records = events.iter().filter_map(|it| it.event.as_ref()).map(record).collect();
+                let records = events
+                    .iter()
+                    .filter_map(|it| it.event.as_ref())
+                    .map(record)
+                    .collect();
                 for batch in batches(records) {
                     self.write(&frontend, batch).await;
                 }
@@ -162,7 +129,7 @@ impl Writer {
             .append(
                 RequestContext::internal(),
                 &self.basin,
-                &self.stream(),
+                &stream_name(),
                 batch.clone(),
             )
             .await
@@ -187,6 +154,58 @@ impl Writer {
         }
         events
     }
+}
+
+/// Sets the retention, and undoes what earlier releases let clients set that would refuse events or delete the stream.
+pub async fn configure(
+    frontend: &Frontend,
+    basin: &BasinName,
+    retention: Option<Keep>,
+) -> Result<(), ServiceError> {
+    let stream = stream_name();
+    let config = frontend.stream_config(basin, &stream).await?.config;
+    if retention.is_none()
+        && let RetentionPolicy::Age(secs) = config.retention
+        && secs < KEPT.as_secs()
+    {
+        tracing::warn!(
+            %basin,
+            retention_secs = secs,
+            "the audit log keeps events for less than the default of 400 days; to change that, set \
+             audit-retention on every voter, or on the standalone node"
+        );
+    }
+    let mut change = StreamReconfiguration::default();
+    let retention = retention_after(config.retention, retention);
+    if retention != config.retention {
+        change.retention = Patch::Set(retention);
+    }
+    if config.timestamping_mode == TimestampingMode::ClientRequire {
+        change.timestamping_mode = Patch::Clear;
+    }
+    if config.delete_on_empty_min_age_secs > 0 {
+        change.delete_on_empty_min_age_secs = Patch::Clear;
+    }
+    if change != StreamReconfiguration::default() {
+        frontend
+            .reconfigure_stream(RequestContext::internal(), basin, &stream, change.into())
+            .await?;
+    }
+    Ok(())
+}
+
+fn retention_after(current: RetentionPolicy, wanted: Option<Keep>) -> RetentionPolicy {
+    match (wanted, current) {
+        (Some(Keep::Exactly(age)), _) => RetentionPolicy::Age(age.as_secs()),
+        (Some(Keep::AtLeast(age)), RetentionPolicy::Age(secs)) => {
+            RetentionPolicy::Age(secs.max(age.as_secs()))
+        }
+        _ => current,
+    }
+}
+
+fn stream_name() -> StreamName {
+    StreamName::new(STREAM).expect("it is a name")
 }
 
 fn is_taken(error: &ServiceError) -> bool {

@@ -88,7 +88,9 @@ impl Frontend {
         let reply = reply.await;
         if reply.as_ref().is_err_and(MetaError::may_have_happened) {
             for (operation, subject) in events.values() {
-                let entry = self.audit.begin(Actor::default(), operation.as_str(), subject.clone());
+                let entry = self
+                    .audit
+                    .begin(Actor::default(), operation.as_str(), subject.clone());
                 let _ = entry.await.around(ready(Err::<(), ()>(())), |()| true).await;
             }
         }

@@ -1,6 +1,7 @@
 //! Basins and streams that a file declares: created where they are missing, converged where they differ. Nothing
 //! that the file does not name is touched.
 
+mod contested;
 mod deferred;
 mod spec;
 

@@ -5,7 +5,7 @@ use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_raft::group::Behind;
 use millrace_server_base::lifecycle::condition::{
     CHANNEL_UNSERVED, CHANNELS_WITHHELD, FLUSH_FAILING, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED,
-    REPLICA_STALLED, SECURITY_DIFFERS, STUCK, TASK_UNASSIGNED, UNREACHABLE,
+    REPLICA_STALLED, SECURITY_DIFFERS, SETTINGS_DIFFER, STUCK, TASK_UNASSIGNED, UNREACHABLE,
 };
 use millrace_server_channel::peer::pb::{Handicap, Sidelined};
 use millrace_server_cluster::leader::Control;
@@ -100,10 +100,12 @@ impl Watch {
             Some(Sighting::new(&MEMBER_SILENT, why).of(node.0))
         });
         let unassigned = self.unassigned(&Crew::read(&state)?);
+        let difference = self.of.settings.difference().unwrap_or_default();
         Ok(silent
             .chain(behind.iter().map(lagging))
             .chain(unserved(&channels))
             .chain(unassigned)
+            .chain(difference.map(|why| Sighting::new(&SETTINGS_DIFFER, why)))
             .collect())
     }
 

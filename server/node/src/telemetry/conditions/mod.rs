@@ -29,6 +29,7 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::lifecycle::condition::{BACKUP_FAILING, EXPIRY_HELD, TASK_FAILING, WATCH_OVERFLOW};
 use millrace_server_base::limits::Limits;
+use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_base::space::Space;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::peer::channels::Channels;
@@ -69,6 +70,7 @@ pub struct Sources {
     pub control: Option<Control>,
     /// `None` on a standalone node.
     pub policy: Option<Policy>,
+    pub settings: SharedSettings,
     pub space: Space,
     pub limits: Limits,
     pub backups: Backups,

@@ -1,0 +1,91 @@
+//! An init file keeps data for a shorter time only if the voters agree on the file. Otherwise one node with an outdated
+//! copy would delete records for all.
+
+use millrace_api::config::{ResolvedStreamConfig, RetentionPolicy, StreamConfig};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_server_base::shared_settings::{Setting, SharedSettings};
+
+use super::Declaration;
+
+impl Declaration {
+    /// Drops the configurations that would delete data earlier, unless the voters have the same file.
+    pub fn drop_contested(&mut self, settings: &SharedSettings, meta: &Meta) -> Result<(), MetaError> {
+        if settings.is_agreed(Setting::InitFile)? {
+            return Ok(());
+        }
+        let state = meta.state();
+        for basin in &mut self.basins {
+            let Some(existing) = state.basin(&basin.name)? else {
+                continue;
+            };
+            let of_new_streams = |defaults: &StreamConfig| StreamConfig::default().resolve(defaults);
+            let mut defaults = existing.config.default_stream_config;
+            if let Some(declared) = basin.config.as_ref().map(|it| it.config.default_stream_config) {
+                if deletes_earlier(&of_new_streams(&declared), &of_new_streams(&defaults)) {
+                    warn(&basin.name);
+                    basin.config = None;
+                } else {
+                    defaults = declared;
+                }
+            }
+            for stream in std::mem::take(&mut basin.streams) {
+                let is_contested = state.stream(existing.id, &stream.0)?.is_some_and(|record| {
+                    let declared = StreamConfig {
+                        // An omitted retention is never shortened.
+                        retention: stream.1.config.retention.or(Some(record.config.retention)),
+                        ..stream.1.config
+                    };
+                    deletes_earlier(&declared.resolve(&defaults), &record.config)
+                });
+                if is_contested {
+                    warn(&format!("{}/{}", basin.name, stream.0));
+                } else {
+                    basin.streams.push(stream);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn warn(name: &str) {
+    tracing::warn!(
+        name,
+        "skipping this configuration of the init file, because it would delete data earlier; it is applied by \
+         the first start at which all voters have this file"
+    );
+}
+
+fn deletes_earlier(new: &ResolvedStreamConfig, old: &ResolvedStreamConfig) -> bool {
+    let records = |config: &ResolvedStreamConfig| match config.retention {
+        RetentionPolicy::Age(secs) => secs,
+        RetentionPolicy::Infinite => u64::MAX,
+    };
+    let when_empty = |config: &ResolvedStreamConfig| match config.delete_on_empty_min_age_secs {
+        0 => u64::MAX,
+        secs => secs,
+    };
+    records(new) < records(old) || when_empty(new) < when_empty(old)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_retention_or_a_new_or_shorter_delete_on_empty_deletes_earlier() {
+        let config = |(retention, delete_on_empty_min_age_secs)| ResolvedStreamConfig {
+            retention,
+            delete_on_empty_min_age_secs,
+            ..ResolvedStreamConfig::default()
+        };
+        let (age, infinite) = (RetentionPolicy::Age, RetentionPolicy::Infinite);
+        let ever_longer = [(age(5), 5), (age(5), 9), (age(5), 0), (age(9), 0), (infinite, 0)].map(config);
+        for (at, new) in ever_longer.iter().enumerate() {
+            for (other, old) in ever_longer.iter().enumerate() {
+                assert_eq!(deletes_earlier(new, old), at < other, "{new:?} after {old:?}");
+            }
+        }
+    }
+}
