@@ -25,6 +25,7 @@ use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::config::Task;
+use millrace_server_base::deletions::{Cause, Deletions};
 use millrace_server_base::env::Env;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::manifest::Chains;
@@ -55,6 +56,7 @@ pub struct Deletion {
     pub meta: Meta,
     pub chains: Chains,
     pub channels: Channels,
+    pub deletions: Deletions,
     /// How long the name of a deleted stream stays taken.
     pub grace: Duration,
     /// Marked streams whose owner could not be told, and their channels.
@@ -103,6 +105,7 @@ impl Deletion {
                 now_ms: self.env.now_ms(),
             };
             let step = self.meta.propose(command).await?;
+            self.deletions.add(Cause::Basin, step.marked.len());
             stream::iter(step.marked)
                 .for_each_concurrent(PURGES, |(stream, open)| {
                     self.tell_owner(stream, open.map(|(channel, _)| channel))
@@ -232,6 +235,7 @@ mod tests {
             channels: Channels::new(NODE, meta.clone(), None),
             meta,
             grace: Duration::ZERO,
+            deletions: Deletions::default(),
             untold: Mutex::default(),
         }
     }
@@ -243,6 +247,10 @@ mod tests {
         let deletion = delete_basin(&fixture).await;
         deletion.mark_streams(BasinId(1)).await.unwrap();
         assert!(deletion.meta.state().deleting_basins().unwrap()[0].marked);
+        assert_eq!(
+            deletion.deletions.get(Cause::Basin),
+            u64::from(MARKED_PER_STEP) + 1
+        );
     }
 
     #[tokio::test]

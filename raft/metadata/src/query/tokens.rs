@@ -3,6 +3,7 @@
 use millrace_api::name::AccessTokenId;
 
 use super::{Page, STEP, View, page_limit};
+use crate::command::TOKENS_PER_STEP;
 use crate::error::StoreError;
 use crate::record::{AccessTokenRecord, Issuer};
 use crate::state::table::{
@@ -54,6 +55,15 @@ impl View<'_> {
             .rows::<ExpiringTokens>(ExpiringTokens::PREFIX, None, 1)?;
         Ok(first.iter().any(|((expires_ms, _), ())| *expires_ms <= now_ms)
             && !self.account()?.is_some_and(|it| it.is_member()))
+    }
+
+    /// How many tokens one [`ForgetExpiredTokens`](crate::command::ForgetExpiredTokens) would remove.
+    pub fn removable_access_tokens(&self, now_ms: u64) -> Result<usize, StoreError> {
+        let end = ExpiringTokens::key(&(now_ms.saturating_add(1), [0; 16]));
+        let expired =
+            self.state
+                .rows_between::<ExpiringTokens>(ExpiringTokens::PREFIX, Some(&end), TOKENS_PER_STEP)?;
+        Ok(expired.len())
     }
 
     /// Whether there was ever a root token.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use millrace_api::id::{NodeId, StreamId};
-use millrace_metadata::command::{BULK_STREAMS_MAX, ForgetExpiredTokens};
+use millrace_metadata::command::BULK_STREAMS_MAX;
 use millrace_metadata::query::{Due, StreamRecord, TrimmedSegment};
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
@@ -193,7 +193,7 @@ impl Retention {
             if !self.meta.state().has_expired_access_tokens(now_ms)? {
                 break;
             }
-            self.meta.propose(ForgetExpiredTokens { now_ms }).await?;
+            self.deletions.forget_expired_tokens(&self.meta, now_ms).await?;
             sleep(STEP_PAUSE).await;
         }
         Ok(())

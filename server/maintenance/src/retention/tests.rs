@@ -12,6 +12,7 @@ use millrace_metadata::query::{AccessTokenRecord, DurableSettings};
 use millrace_metadata::record::Period;
 use millrace_metadata::version::Version;
 use millrace_server_base::clock::MedianClock;
+use millrace_server_base::deletions::Cause;
 use millrace_server_base::env::{Ambient, Env};
 use millrace_server_base::ttl::Periods;
 use millrace_server_stores::fixture::{Fixture, NODE, STREAM};
@@ -390,6 +391,7 @@ async fn expired_tokens_are_removed_from_version_3() {
     fixture.finalize().await;
     retention.pass(&Round::default()).await.unwrap();
     assert_eq!([1, 2].map(is_stored), [false, true]);
+    assert_eq!(retention.deletions.get(Cause::TokenExpiry), 1);
 }
 
 #[tokio::test]

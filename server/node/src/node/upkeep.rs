@@ -101,6 +101,7 @@ impl Components<'_> {
             meta: self.context.meta.clone(),
             chains: self.chains(),
             channels: self.context.channels.clone(),
+            deletions: self.frontend.deletions.clone(),
             grace: self.context.config.deletion_grace,
             untold: Mutex::default(),
         }

@@ -2,7 +2,7 @@
 
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
-use millrace_metadata::command::{CountStreams, ForgetExpiredTokens, Quota};
+use millrace_metadata::command::{CountStreams, Quota};
 use millrace_metadata::query::Issuer;
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
@@ -106,9 +106,8 @@ impl Frontend {
                 .at_once(|state| state.has_expired_access_tokens(now_ms))
         };
         while !quotas.is_empty() && has_expired().map_err(|error| read_error(&error.into()))? {
-            let step = ForgetExpiredTokens { now_ms };
-            self.meta
-                .propose(step)
+            self.deletions
+                .forget_expired_tokens(&self.meta, now_ms)
                 .await
                 .map_err(|error| unprepared(&error))?;
         }
