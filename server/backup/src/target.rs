@@ -152,6 +152,9 @@ pub(super) fn check_permanent(target: &str) -> Result<Option<String>, BackupErro
 pub(super) fn unusable(target: &str, error: &StoreError) -> BackupError {
     let why = match error {
         StoreError::Denied(_) if directory(target).is_some() => format!("{error}. {DIRECTORY_REMEDY}"),
+        StoreError::Full(why) => {
+            format!("the target is full: {why}. Free space there, or choose another target")
+        }
         _ => error.to_string(),
     };
     let url = redacted(target);
@@ -243,6 +246,15 @@ mod tests {
             assert_eq!(said, overlaps.then_some(true), "{target}");
             assert!(server.keys().is_empty() && other.keys().is_empty());
         }
+    }
+
+    #[test]
+    fn a_target_that_cannot_be_opened_for_lack_of_space_is_called_full() {
+        let said = unusable("file:///backups", &StoreError::Full("no space".into())).to_string();
+        assert!(
+            said.contains("target is full") && !said.contains("unavailable"),
+            "{said}"
+        );
     }
 
     #[test]

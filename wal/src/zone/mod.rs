@@ -95,7 +95,7 @@ pub enum StoreError {
     #[error("store unavailable: {0}")]
     Retry(String),
     /// Like `Retry`, but the store has no space left, or has reached a quota.
-    #[error("store unavailable: out of space: {0}")]
+    #[error("the store is out of space: {0}")]
     Full(String),
     /// Like `Retry`, but requests fail until the setup changes, as with an untrusted certificate. A starting node gives up.
     /// A running node retries, because its store did work and may be fixed at any time.
