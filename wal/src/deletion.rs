@@ -21,7 +21,7 @@ pub enum Proof {
     /// A segment object that the metadata lists as dead.
     Released(Claimed),
     /// A chunk or segment object that can never be committed, according to metadata that was read after its listing.
-    Orphaned,
+    Orphaned(Claimed),
     /// A damaged chunk or segment object whose replacement is at hand and durable elsewhere.
     Damaged,
     /// A claim, a metadata object or a backup file that has a durable successor.
@@ -60,7 +60,7 @@ impl DeadKey {
         let applies = match proof {
             Proof::Flushed(_) => is_chunk,
             Proof::Released(_) => is_segment,
-            Proof::Orphaned | Proof::Damaged => is_chunk || is_segment,
+            Proof::Orphaned(_) | Proof::Damaged => is_chunk || is_segment,
             Proof::Superseded | Proof::Pruned | Proof::Temporary => {
                 !is_chunk && !is_segment && key != MARKER_KEY
             }
@@ -119,7 +119,7 @@ mod tests {
         for (proof, expected) in [
             (Proof::Flushed(Claimed(())), [true, false, false, false]),
             (Proof::Released(Claimed(())), [false, true, false, false]),
-            (Proof::Orphaned, [true, true, false, false]),
+            (Proof::Orphaned(Claimed(())), [true, true, false, false]),
             (Proof::Damaged, [true, true, false, false]),
             (Proof::Superseded, [false, false, false, true]),
             (Proof::Pruned, [false, false, false, true]),

@@ -144,12 +144,15 @@ impl Sweeps {
             return places;
         }
         // They were orphans a sweep ago, but an older copy of the metadata may need them.
-        if let Err(error) = self.claims.renew(self.interval_min).await {
-            tracing::info!(%error, "failed to renew the store claim; postponing removal of orphaned objects");
-            round.fail(0, error);
-            return places;
-        }
-        let removing = remove(&self.cell, places);
+        let claimed = match self.claims.before_deleting(self.interval_min).await {
+            Ok(claimed) => claimed,
+            Err(error) => {
+                tracing::info!(%error, "failed to renew the store claim; postponing removal of orphaned objects");
+                round.fail(0, error);
+                return places;
+            }
+        };
+        let removing = remove(&self.cell, places, claimed);
         futures::pin_mut!(removing);
         let mut failed = Vec::new();
         while let Some((place, removed)) = removing.next().await {

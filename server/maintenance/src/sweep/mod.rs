@@ -24,9 +24,10 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::error::MetaError;
+use millrace_server_channel::claims::ClaimError;
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::format::{CHUNK_HEADER_LEN, decode_header};
-use millrace_wal::{ChunkId, Proof, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{ChunkId, Claimed, Proof, ReadRange, StoreError, ZoneStore};
 
 use self::judge::{ByKey, Judge};
 use self::packed::Suspects;
@@ -82,6 +83,12 @@ pub enum SweepError {
     Meta(#[from] MetaError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+    #[error(
+        "timed out claiming the store, which must precede deletions; check that the store accepts writes, and that most voters are running"
+    )]
+    Unclaimed,
     #[error("the sweep was canceled")]
     Stopped,
 }
@@ -230,11 +237,17 @@ async fn unless_seal(store: &dyn ZoneStore, key: &str, id: ChunkId) -> Result<Op
 pub fn remove(
     cell: &Cell,
     places: Vec<ObjectPath>,
+    claimed: Claimed,
 ) -> impl Stream<Item = (ObjectPath, Result<(), StoreError>)> + '_ {
     stream::iter(places)
         .map(move |place| async move {
             let removed = match cell.store(place.area) {
-                Ok(store) => store.retrying().delete(&place.key, Proof::Orphaned).await,
+                Ok(store) => {
+                    store
+                        .retrying()
+                        .delete(&place.key, Proof::Orphaned(claimed))
+                        .await
+                }
                 Err(error) => Err(error),
             };
             (place, removed)

@@ -7,19 +7,22 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Found, Remark, Scope, Sweep, SweepError, remove};
+use millrace_server_channel::claims::Claims;
 use millrace_server_stores::cell::{Cell, ObjectPath};
 
 /// Orphans that are remembered until they are removed.
 const ORPHANS_MAX: usize = 100_000;
 /// Pause between two pages, so as not to disturb other work.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A sweep that was ordered.
 pub struct SweepRun {
     pub cell: Cell,
+    pub claims: Claims,
     /// Report what would be removed, and remove nothing.
     pub dry_run: bool,
     /// Time for readers of released objects to finish; zero if there are no readers.
@@ -85,11 +88,11 @@ impl SweepRun {
                 run.take(found, self.dry_run).await?;
             }
             if run.orphans.len() >= ORPHANS_MAX {
-                run.remove(&self.cell, self.grace).await?;
+                run.remove(&self).await?;
             }
             sleep(STEP_PAUSE).await;
         }
-        run.remove(&self.cell, self.grace).await?;
+        run.remove(&self).await?;
         Ok(run.swept)
     }
 }
@@ -117,19 +120,22 @@ impl Running {
         self.say(SweepEvent::Found(found)).await
     }
 
-    async fn remove(&mut self, cell: &Cell, grace: Duration) -> Result<(), SweepError> {
+    async fn remove(&mut self, sweep: &SweepRun) -> Result<(), SweepError> {
         if self.orphans.is_empty() {
             return Ok(());
         }
-        let due = Instant::now() + grace;
+        let (found_at, grace) = (Instant::now(), sweep.grace);
         if !grace.is_zero() {
             self.say(SweepEvent::Waiting(grace)).await?;
             tokio::select! {
-                () = sleep_until(due) => {}
+                () = sleep_until(found_at + grace) => {}
                 () = self.out.closed() => return Err(SweepError::Stopped),
             }
         }
-        let removing = remove(cell, std::mem::take(&mut self.orphans));
+        // A copy of the metadata from before they became orphans needs them.
+        let claimed = timeout(CLAIM_TIMEOUT, sweep.claims.before_deleting(found_at.elapsed()));
+        let claimed = claimed.await.map_err(|_| SweepError::Unclaimed)??;
+        let removing = remove(&sweep.cell, std::mem::take(&mut self.orphans), claimed);
         futures::pin_mut!(removing);
         while let Some((place, removed)) = removing.next().await {
             let event = match removed {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_metadata::command::{DeactivateStream, RetireChannel};
+use millrace_server_channel::claims::Claims;
 use millrace_server_stores::fixture::{CHANNEL, Fixture, STREAM, chunk_key};
 use millrace_wal::{MemoryStore, Payload};
 use tokio::sync::mpsc;
@@ -102,6 +103,7 @@ async fn run(fixture: &Fixture, dry_run: bool) -> (Swept, BTreeSet<String>, BTre
     let (out, mut events) = mpsc::channel(1 << 16);
     let run = SweepRun {
         cell: fixture.cell.clone(),
+        claims: Claims::not_needed(),
         dry_run,
         grace: Duration::ZERO,
     };
@@ -212,6 +214,7 @@ async fn a_sweep_that_nobody_listens_to_ends_and_the_next_one_does_the_rest() {
     let (out, mut events) = mpsc::channel(1);
     let sweep = SweepRun {
         cell: kinds.fixture.cell.clone(),
+        claims: Claims::not_needed(),
         dry_run: false,
         grace: Duration::ZERO,
     };
@@ -356,4 +359,21 @@ async fn manifests_on_every_page_protect_their_objects() {
     let fixture = Fixture::new().await;
     fixture.flush_and_pack_three().await;
     assert_eq!(run(&fixture, true).await.1, BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_sweep_removes_nothing_without_a_claim() {
+    let kinds = every_kind().await;
+    let (before, claims) = (kinds.fixture.keys().await, kinds.fixture.claims());
+    claims.give_up();
+    let sweep = SweepRun {
+        cell: kinds.fixture.cell.clone(),
+        claims,
+        dry_run: false,
+        grace: Duration::ZERO,
+    };
+    let (out, _events) = mpsc::channel(1 << 16);
+    let swept = sweep.run(out).await;
+    assert!(matches!(swept, Err(SweepError::Claim(_))), "{swept:?}");
+    assert_eq!(kinds.fixture.keys().await, before);
 }

@@ -154,7 +154,11 @@ impl Components<'_> {
             control,
             relay: OnceLock::new(),
             lifecycle: self.context.lifecycle.clone(),
-            storage: Maintenance::new(cell, self.context.config.trims.readers),
+            storage: Maintenance::new(
+                cell,
+                self.storage.claims.clone(),
+                self.context.config.trims.readers,
+            ),
             express: self.stores.express.clone(),
             channels: self.context.channels.clone(),
             moves,

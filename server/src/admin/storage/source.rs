@@ -11,6 +11,7 @@ use millrace_raft::bucket::holds_log;
 use millrace_raft::group::{Log, Meta, MetaOptions};
 use millrace_server_base::env::Env;
 use millrace_server_base::socket;
+use millrace_server_channel::claims::Claims;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::data_dir::{DataDir, DataDirError, socket_in};
 use millrace_server_node::node::in_store;
@@ -284,6 +285,12 @@ impl Here {
             MetadataMode::Disk => Duration::ZERO,
             MetadataMode::Store => config.trims.readers,
         };
-        Ok((Maintenance::new(cell, grace), looking))
+        let claims = match (config.metadata, &config.data_dir) {
+            (MetadataMode::Disk, Some(dir)) => {
+                Claims::new(meta.node(), dir.clone(), env.clone(), cell.wals.clone())
+            }
+            _ => Claims::not_needed(),
+        };
+        Ok((Maintenance::new(cell, claims, grace), looking))
     }
 }

@@ -568,7 +568,12 @@ async fn a_silent_zone_holds_up_a_delete_from_the_others_once_and_then_not_at_al
     sleep(Duration::from_secs(1)).await;
     cell.faults[2].cut(Cut::Silent);
     let begun = Instant::now();
-    assert!(cell.wal.delete(&ids, crate::Proof::Orphaned).await.is_err());
+    assert!(
+        cell.wal
+            .delete(&ids, crate::Proof::Orphaned(crate::Claimed::after_renewal()))
+            .await
+            .is_err()
+    );
     assert!(begun.elapsed() <= WalOptions::default().create_timeout);
     for id in ids {
         assert_eq!(cell.holds(id).await, 1, "{id} is in the silent zone alone");
@@ -577,7 +582,10 @@ async fn a_silent_zone_holds_up_a_delete_from_the_others_once_and_then_not_at_al
         let begun = Instant::now();
         assert!(
             cell.wal
-                .delete(&[id(slot)], crate::Proof::Orphaned)
+                .delete(
+                    &[id(slot)],
+                    crate::Proof::Orphaned(crate::Claimed::after_renewal())
+                )
                 .await
                 .is_err()
         );
@@ -591,7 +599,12 @@ async fn a_silent_zone_holds_up_a_delete_from_the_others_once_and_then_not_at_al
     cell.faults[2].heal();
     write(60..61).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(cell.wal.delete(&[id(60)], crate::Proof::Orphaned).await, Ok(()));
+    assert_eq!(
+        cell.wal
+            .delete(&[id(60)], crate::Proof::Orphaned(crate::Claimed::after_renewal()))
+            .await,
+        Ok(())
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -608,7 +621,11 @@ async fn reads_and_seals_can_run_in_tasks_of_their_own() {
     let outcome = send(zones.seal(id(0), Epoch(4), Nonce(5))).await;
     assert!(matches!(outcome, Ok(SlotSeal::Sealed)));
     assert_eq!(
-        send(cell.wal.delete(&[id(0), id(1)], crate::Proof::Orphaned)).await,
+        send(cell.wal.delete(
+            &[id(0), id(1)],
+            crate::Proof::Orphaned(crate::Claimed::after_renewal())
+        ))
+        .await,
         Ok(())
     );
     assert_eq!(cell.holds(id(0)).await, 0);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
+use millrace_server_channel::claims::Claims;
 use millrace_server_maintenance::segment_repair::lacking;
 use millrace_server_maintenance::sweep::run::{SweepEvent, SweepRun, Swept};
 use millrace_server_maintenance::verify::{Checked, Verify, VerifyEvent};
@@ -28,6 +29,7 @@ pub type SweepEvents = BoxStream<'static, Result<pb::SweepEvent, Status>>;
 /// Checks and sweeps the stores of a cell, one at a time.
 pub struct Maintenance {
     cell: Cell,
+    claims: Claims,
     grace: Duration,
     runtime: Handle,
     turn: Arc<Semaphore>,
@@ -35,9 +37,10 @@ pub struct Maintenance {
 
 impl Maintenance {
     /// Works on the runtime of the caller. Readers get `grace` to finish what they began; zero if there are none.
-    pub fn new(cell: Cell, grace: Duration) -> Self {
+    pub fn new(cell: Cell, claims: Claims, grace: Duration) -> Self {
         Self {
             cell,
+            claims,
             grace,
             runtime: Handle::current(),
             turn: Arc::new(Semaphore::new(1)),
@@ -66,6 +69,7 @@ impl Maintenance {
     pub fn sweep(&self, dry_run: bool) -> Result<SweepEvents, Status> {
         let run = SweepRun {
             cell: self.cell.clone(),
+            claims: self.claims.clone(),
             dry_run,
             grace: self.grace,
         };
