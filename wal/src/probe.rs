@@ -69,10 +69,15 @@ pub fn check_segment(id: SegmentObjectId, bytes: &Bytes) -> Result<SegmentFooter
     check_id(id, footer.id).map(|()| footer)
 }
 
+pub fn check_manifest(id: SegmentObjectId, bytes: &[u8]) -> Result<Manifest, Damage> {
+    let manifest = Manifest::decode(bytes)?;
+    check_id(id, manifest.id).map(|()| manifest)
+}
+
 /// Checks a segment object or a manifest, whichever the ID names.
 pub fn check_object(id: SegmentObjectId, bytes: &Bytes) -> Result<(), Damage> {
     match id.origin {
-        SegmentOrigin::Index => check_id(id, Manifest::decode(bytes)?.id),
+        SegmentOrigin::Index => check_manifest(id, bytes).map(drop),
         SegmentOrigin::Flush | SegmentOrigin::Merge => check_segment(id, bytes).map(drop),
     }
 }

@@ -8,7 +8,7 @@ use millrace_metadata::error::StoreError as StateError;
 use millrace_metadata::query::{LiveObjects, View};
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
-use millrace_wal::segment::Manifest;
+use millrace_wal::probe::check_manifest;
 use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
 
 pub(super) const CLAIM_PREFIX: &str = "claims/";
@@ -74,7 +74,7 @@ impl Remaining<'_> {
             objects.insert(id);
             for store in &self.stores {
                 let bytes = store.once().get(&id.to_string(), ReadRange::Full).await?;
-                if let Some(manifest) = bytes.and_then(|bytes| Manifest::decode(&bytes).ok()) {
+                if let Some(manifest) = bytes.and_then(|bytes| check_manifest(id, &bytes).ok()) {
                     let alone = manifest.entries.iter().filter(|entry| entry.alone);
                     objects.extend(alone.map(|entry| entry.row.object));
                     break;
@@ -130,5 +130,31 @@ mod tests {
             );
             fixture.put(key, bytes).await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_manifest_under_the_key_of_another_does_not_hide_a_missing_object() {
+        let fixture = Fixture::new().await;
+        let [first, second, _] = fixture.flush_and_pack_three().await.map(|id| id.to_string());
+        let misplaced = Arc::new(millrace_wal::MemoryStore::new());
+        let bytes = fixture
+            .store
+            .get(&second, ReadRange::Full)
+            .await
+            .unwrap()
+            .unwrap();
+        misplaced.overwrite(&first, bytes);
+        let lost = fixture.name(millrace_api::segment::SegmentOrigin::Flush, 1);
+        fixture
+            .store
+            .delete(&millrace_wal::unproven(&lost.to_string()))
+            .await
+            .unwrap();
+        let remaining = Remaining {
+            stores: vec![misplaced, fixture.store.clone()],
+            meta: &fixture.cell.meta,
+            env: &Env::system(),
+        };
+        assert_eq!(remaining.missing_segments().await.unwrap(), [lost].into());
     }
 }

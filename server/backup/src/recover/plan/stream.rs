@@ -12,8 +12,7 @@ use millrace_metadata::version::Feature;
 use millrace_raft::reader::StateReader;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_wal::FrameHeader;
-use millrace_wal::probe::CopyState;
-use millrace_wal::segment::Manifest;
+use millrace_wal::probe::{CopyState, check_manifest};
 
 use super::{Filler, PAGE, Plan, StaleProducers};
 use crate::recover::stores::Copies;
@@ -82,8 +81,11 @@ async fn unreadable(
     objects: &BTreeSet<SegmentObjectId>,
     record: &ManifestRecord,
 ) -> Result<Vec<Range<SeqNum>>, RecoverError> {
-    let key = record.row.object.to_string();
-    let CopyState::Intact(manifest) = stores.first(&key, |bytes| Manifest::decode(&bytes).ok()).await? else {
+    let id = record.row.object;
+    let CopyState::Intact(manifest) = stores
+        .first(&id.to_string(), |bytes| check_manifest(id, &bytes).ok())
+        .await?
+    else {
         let all = record.row.first_seq..record.end_seq;
         return Ok(vec![all]);
     };

@@ -574,3 +574,14 @@ async fn a_survivors_slow_clock_does_not_age_the_recovered_records() {
     let chain = scene.survivor.draft.reader().chain(STREAM, 0, 1).unwrap();
     assert_eq!(chain[0].segment().unwrap().row.appended_before_ms, cluster_ms);
 }
+
+#[tokio::test]
+async fn a_manifest_under_the_key_of_another_is_a_loss() {
+    let fixture = Fixture::new().await;
+    let [first, second, _] = fixture.flush_and_pack_three().await.map(|id| id.to_string());
+    let scene = Scene::after(fixture).await;
+    assert!(scene.plan().await.losses.is_empty());
+    let bytes = scene.store.get(&second, ReadRange::Full).await.unwrap().unwrap();
+    scene.store.overwrite(&first, bytes);
+    assert_eq!(scene.plan().await.losses.len(), 1);
+}
