@@ -23,7 +23,8 @@ use crate::wals::Wals;
 const STEP: usize = if cfg!(test) { 2 } else { 256 };
 /// Before a single store is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Attempts at deleting from several replica stores. The sweep deletes what remains in one that does not answer.
+/// Attempts at deleting from several replica stores. The sweep deletes what remains in one that does not answer. One
+/// chunk of the last failed item is retried for ever, so that the failure stays visible between rare flushes.
 const ATTEMPTS_AT_SEVERAL: u32 = 2;
 
 /// Tells the garbage collector what is not needed any more.
@@ -35,6 +36,8 @@ struct Due {
     at: Instant,
     what: What,
     attempts: u32,
+    /// Of the last attempt.
+    failure: Option<Failure>,
 }
 
 enum What {
@@ -66,8 +69,6 @@ pub struct GarbageCollector {
     grace: Duration,
     told: mpsc::UnboundedReceiver<Due>,
     waiting: VecDeque<Due>,
-    /// The last failure of each item in `waiting` that has had one, in the same order.
-    failures: VecDeque<Failure>,
 }
 
 impl Garbage {
@@ -82,7 +83,6 @@ impl Garbage {
                 grace,
                 told,
                 waiting: VecDeque::new(),
-                failures: VecDeque::new(),
             },
         )
     }
@@ -106,6 +106,7 @@ impl Garbage {
             at,
             what,
             attempts: 0,
+            failure: None,
         });
     }
 }
@@ -120,8 +121,8 @@ impl GarbageCollector {
     }
 
     /// The items that wait for another attempt.
-    pub fn failures(&self) -> &VecDeque<Failure> {
-        &self.failures
+    pub fn failures(&self) -> impl Iterator<Item = &Failure> {
+        self.waiting.iter().filter_map(|due| due.failure.as_ref())
     }
 
     /// Deletes the oldest item, if its grace has passed. If that fails, it is queued behind everything else: a replica
@@ -130,10 +131,7 @@ impl GarbageCollector {
         while let Ok(due) = self.told.try_recv() {
             self.waiting.push_back(due);
         }
-        let due = self.waiting.pop_front_if(|due| due.at.elapsed() >= self.grace)?;
-        if due.attempts > 0 {
-            self.failures.pop_front();
-        }
+        let mut due = self.waiting.pop_front_if(|due| due.at.elapsed() >= self.grace)?;
         let channel = due.what.channel()?;
         let (zones, error) = match self.wals.of_channel(channel) {
             Ok(wal) => match self.delete_from(&wal, &due).await {
@@ -146,18 +144,26 @@ impl GarbageCollector {
             error: error.clone(),
             in_replica_stores: zones > 1,
         };
-        let attempts = due.attempts + 1;
-        if zones > 1 && attempts == ATTEMPTS_AT_SEVERAL {
+        due.attempts = due.attempts.saturating_add(1);
+        if zones <= 1 || due.attempts < ATTEMPTS_AT_SEVERAL {
+            tracing::info!(%channel, error, "failed to delete flushed chunks; will retry");
+        } else if due.attempts == ATTEMPTS_AT_SEVERAL {
             tracing::info!(%channel, error, "failed to delete flushed chunks in a zone; leaving them to the orphan sweep");
-            return Some(failure);
         }
-        tracing::info!(%channel, error, "failed to delete flushed chunks; will retry");
-        if zones <= 1 {
+        let is_given_up = zones > 1 && due.attempts >= ATTEMPTS_AT_SEVERAL;
+        if is_given_up {
+            if self.failures().any(|it| it.in_replica_stores) {
+                return Some(failure);
+            }
+            if let What::Chunks(chunks) = &mut due.what {
+                chunks.truncate(1);
+            }
+        }
+        if zones <= 1 || is_given_up {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        let at = Instant::now();
-        self.waiting.push_back(Due { at, attempts, ..due });
-        self.failures.push_back(failure.clone());
+        (due.at, due.failure) = (Instant::now(), Some(failure.clone()));
+        self.waiting.push_back(due);
         Some(failure)
     }
 

@@ -33,7 +33,7 @@ impl BackgroundTask for FlushedChunks {
             .zones
             .iter()
             .all(|zones| (0..EXPRESS_ZONES).all(|at| zones.is_ok(at)));
-        round.postpone(self.collector.failures().len());
+        round.postpone(self.collector.failures().count());
         let mut failures = failed.iter().chain(self.collector.failures());
         if let Some(failure) = failures.find(|it| all_answer || !it.in_replica_stores) {
             round.fail(0, &failure.error);

@@ -364,12 +364,13 @@ fn pause_after(bytes: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use millrace_api::config::StreamConfig;
+    use millrace_metadata::command::FlushedRecords;
     use millrace_server_base::env::Env;
     use millrace_server_segments::SegmentTarget;
     use millrace_wal::{Frame, ReadRange, ZoneStore};
 
     use super::*;
-    use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE};
+    use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE, STREAM};
 
     fn compactor(fixture: &Fixture, small_bytes: u64) -> Compactor {
         Compactor {
@@ -457,5 +458,31 @@ mod tests {
             let bytes = fixture.store.get(&row.object.to_string(), range).await.unwrap();
             assert_eq!(Frame::decode(&bytes.unwrap()).unwrap().header.stream, stream);
         }
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_could_not_be_shortened_fails_rounds_also_after_its_pause() {
+        let fixture = Fixture::new().await;
+        let mostly_trimmed = fixture.flush_changed(100, 1, |flushed, objects| {
+            if let FlushedRecords::Run(run) = &mut flushed.records {
+                run.place.frames_len += 64 << 20;
+            }
+            objects[0].len += 64 << 20;
+            flushed.trim = 99;
+        });
+        mostly_trimmed.await;
+        let mut compaction = Compaction::new(
+            Channels::new(NODE, fixture.cell.meta.clone(), None),
+            compactor(&fixture, 512),
+            MostlyTrimmed::new(0, Duration::ZERO),
+            Duration::ZERO,
+        );
+        for _ in 0..2 {
+            compaction.unshortened.failed(STREAM, Instant::now(), "corrupt");
+        }
+        let round = Round::default();
+        compaction.run(&round).await.unwrap();
+        assert!(!compaction.unshortened.is_left_out(STREAM));
+        assert_eq!(round.finish(), (1, Some("corrupt".into())));
     }
 }

@@ -402,4 +402,15 @@ mod tests {
             assert_eq!(noted(meta, &stream), Some(100));
         }
     }
+
+    #[tokio::test]
+    async fn a_report_that_cannot_be_committed_fails_the_round() {
+        let fixture = Fixture::new().await;
+        let reports = storage_usage(&fixture.cell.meta).reports;
+        reports.note_stored(1, vec![(Holder::Stream(STREAM), 1)]);
+        fixture.cell.meta.shutdown().await;
+        let (interval, round) = (Duration::ZERO, Round::default());
+        UsageReports { reports, interval }.run(&round).await.unwrap();
+        assert!(matches!(round.finish(), (1, Some(_))));
+    }
 }

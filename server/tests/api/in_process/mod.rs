@@ -22,6 +22,7 @@ mod recoveries;
 mod segments;
 mod sorting;
 mod store_outage;
+mod task_failures;
 mod waiting;
 mod writers;
 mod zone_segments;
