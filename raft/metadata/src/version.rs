@@ -131,6 +131,8 @@ features! {
     AccruedStorage since 6,
     /// The metadata records which nodes may have audit events that are not written yet.
     AuditRuns since 6,
+    /// One entry can drop the trimmed segments of many streams.
+    BatchedTrims since 6,
     /// Voters declare the settings by which one of them deletes for all.
     SharedSettings since 6,
 }

@@ -28,23 +28,36 @@ impl<'a> Drops<'a> {
         Self { meta, round, large }
     }
 
-    /// Whether the links for which `goes` holds are a few segments.
-    pub fn is_small(&self, stream: StreamId, goes: impl Fn(&ChainLink) -> bool) -> Result<bool, MetaError> {
-        let mut links = self.meta.state().chain(stream, 0, FEW_SEGMENTS + 1)?;
-        links.retain(goes);
-        Ok(links.len() <= FEW_SEGMENTS && links.iter().all(|link| link.segment().is_some()))
+    /// Enough of the stream's first links for [`Size::of`].
+    pub fn first_links(&self, stream: StreamId) -> Result<Vec<ChainLink>, MetaError> {
+        Ok(self.meta.state().chain(stream, 0, FEW_SEGMENTS + 1)?)
     }
 
-    /// Waits for a permit if dropping the stream's first links is a large job. `goes` says which are affected.
-    pub async fn turn(
-        &self,
-        stream: StreamId,
-        goes: impl Fn(&ChainLink) -> bool,
-    ) -> Result<Option<SemaphorePermit<'_>>, MetaError> {
-        if self.is_small(stream, goes)? {
-            return Ok(None);
+    /// Waits for a permit if the job is large.
+    pub async fn turn(&self, size: Size) -> Option<SemaphorePermit<'_>> {
+        match size {
+            Size::Small => None,
+            Size::Large => Some(self.large.acquire().await.expect("it is never closed")),
         }
-        Ok(Some(self.large.acquire().await.expect("it is never closed")))
+    }
+}
+
+/// The size of the job of dropping a stream's first links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Size {
+    Small,
+    Large,
+}
+
+impl Size {
+    /// `goes` says which of the first links are affected.
+    pub fn of(links: &[ChainLink], goes: impl Fn(&ChainLink) -> bool) -> Self {
+        let affected = || links.iter().filter(|link| goes(link));
+        if affected().count() <= FEW_SEGMENTS && affected().all(|link| link.segment().is_some()) {
+            Self::Small
+        } else {
+            Self::Large
+        }
     }
 }
 

@@ -1,4 +1,5 @@
 //! Drops the segments below each stream's trim point, once readers that began earlier have had time to finish.
+//! Streams that lose only a few segments share one entry.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,20 +7,22 @@ use std::time::Duration;
 use async_trait::async_trait;
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::position::SeqNum;
+use millrace_metadata::command::{BULK_STREAMS_MAX, DropSegments, DropTrimmedSegments};
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::Task;
 use millrace_server_segments::manifest::Chains;
 use tokio::time::{Instant, sleep};
 
-use crate::drops::{Drops, finish_all, tolerate_unread};
+use crate::drops::{Drops, Size, finish_all, tolerate_unread};
 use crate::runner::{BackgroundTask, Round, RoundResult};
 use crate::share::Share;
 use crate::young_trims::YoungTrims;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Streams that are worked on together, so that their commands share a commit.
-const PAGE: usize = if cfg!(test) { 2 } else { 512 };
+/// Streams that are worked on together, in one entry or at least one commit.
+const PAGE: usize = if cfg!(test) { 2 } else { BULK_STREAMS_MAX };
 
 pub struct Trims {
     node: NodeId,
@@ -55,11 +58,12 @@ impl BackgroundTask for Trims {
         };
         let (mut after, mut all) = (None, BTreeSet::new());
         let drops = Drops::new(meta, round);
+        let may_batch = meta.version()?.has(Feature::BatchedTrims);
         loop {
             let page = meta.state().trimmed_streams(after, PAGE)?;
             let Some(last) = page.last() else { break };
             after = Some(*last);
-            let mut jobs = Vec::new();
+            let (mut jobs, mut streams) = (Vec::new(), Vec::new());
             for stream in page.into_iter().filter(|stream| share.has_stream(*stream)) {
                 all.insert(stream);
                 let now = Instant::now();
@@ -69,9 +73,25 @@ impl BackgroundTask for Trims {
                 let Some(record) = meta.state().stream_by_id(stream)? else {
                     continue;
                 };
-                if let Some(point) = self.young.settled(stream, record.trim, now) {
-                    jobs.push(drop_below(&self.chains, stream, point, &drops));
+                let Some(point) = self.young.settled(stream, record.trim, now) else {
+                    continue;
+                };
+                let links = drops.first_links(stream)?;
+                let size = Size::of(&links, |link| link.first_seq() < point);
+                let limit = links.iter().filter(|link| link.end_seq() <= point).count() as u32;
+                if !may_batch || size == Size::Large {
+                    jobs.push(drop_below(&self.chains, stream, point, size, &drops));
+                } else if limit > 0 {
+                    let now_ms = self.chains.env.now_ms();
+                    streams.push(DropSegments {
+                        stream,
+                        limit,
+                        now_ms,
+                    });
                 }
+            }
+            if !streams.is_empty() {
+                meta.propose(DropTrimmedSegments { streams }).await?;
             }
             finish_all(jobs).await?;
         }
@@ -84,8 +104,9 @@ async fn drop_below(
     chains: &Chains,
     stream: StreamId,
     point: SeqNum,
+    size: Size,
     drops: &Drops<'_>,
 ) -> Result<(), MetaError> {
-    let _turn = drops.turn(stream, |link| link.first_seq() < point).await?;
+    let _turn = drops.turn(size).await;
     tolerate_unread(stream, chains.drop_below(stream, point).await, drops.round).map(drop)
 }

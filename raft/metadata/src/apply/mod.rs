@@ -174,6 +174,9 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ExpireRecords(c) => {
             churn::each(txn, &c.streams, |txn, one| segments::expire(txn, one, index))
         }
+        Command::DropTrimmedSegments(c) => {
+            churn::each(txn, &c.streams, |txn, one| segments::drop_some(txn, one, index))
+        }
         Command::DeleteDueStreams(c) => churn::delete_due(txn, c, index),
         Command::CloseStreamlets(c) => churn::each(txn, &c.streams, purge::close_streamlet),
         Command::MoveStream(c) => legacy::move_stream(txn, c, index),

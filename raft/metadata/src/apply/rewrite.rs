@@ -147,7 +147,8 @@ pub fn forget_producers(
     tail: SeqNum,
     stream_seq: Option<Vec<u8>>,
 ) -> Result<(), StoreError> {
-    let mut producers = producers::remove(txn, stream)?.unwrap_or_default();
+    let mut producers = producers::read(&*txn, stream)?.unwrap_or_default();
+    producers::remove(txn, stream)?;
     producers.forget_through(tail);
     producers.stream_seq = producers.stream_seq.max(stream_seq);
     txn.write::<StreamProducers>(&stream, &producers);

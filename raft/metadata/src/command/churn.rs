@@ -4,7 +4,8 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, StreamId};
 
 use super::{
-    CloseStreamlet, CreateStream, DeactivateStream, DeleteEmptyStream, ExpireSegments, ExpireStream,
+    CloseStreamlet, CreateStream, DeactivateStream, DeleteEmptyStream, DropSegments, ExpireSegments,
+    ExpireStream,
 };
 
 /// Most streams of one command that lists several.
@@ -30,7 +31,7 @@ pub struct DeactivateStreams {
     pub streams: Vec<DeactivateStream>,
 }
 
-/// [`DropSegments`](super::DropSegments) and [`PurgeStream`](super::PurgeStream) for each stream. A stream that cannot be
+/// [`DropSegments`] and [`PurgeStream`](super::PurgeStream) for each stream. A stream that cannot be
 /// purged after dropping [`PURGED_SEGMENTS_MAX`] segments is left unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PurgeStreams {
@@ -42,6 +43,12 @@ pub struct PurgeStreams {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpireRecords {
     pub streams: Vec<ExpireSegments>,
+}
+
+/// Applies each step that would be accepted alone, and skips the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DropTrimmedSegments {
+    pub streams: Vec<DropSegments>,
 }
 
 /// Applies each deletion that would be accepted alone. The response lists only the streams that this entry marked.

@@ -237,6 +237,7 @@ commands! {
     RenewStreams in BatchedRenewals => (), Response::Done => ();
     SetUptime in RecordedUptime and SetUptime::fields_need => (), Response::Done => ();
     ExpireRecords in BatchedEndings => (), Response::Done => ();
+    DropTrimmedSegments in BatchedTrims => (), Response::Done => ();
     DeleteDueStreams in BatchedEndings => StreamsMarked, Response::StreamsMarked(reply) => reply;
     CloseStreamlets in BatchedEndings => (), Response::Done => ();
     MarkSorted in RecordedSorting => (), Response::Done => ();

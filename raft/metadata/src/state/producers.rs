@@ -8,7 +8,7 @@ use millrace_api::id::StreamId;
 use crate::error::StoreError;
 use crate::record::Producers;
 use crate::state::kv::Read;
-use crate::state::table::{ProducerChanges, ReadTable, StreamProducers};
+use crate::state::table::{ProducerChanges, ReadTable, StreamProducers, Table};
 use crate::state::txn::Txn;
 use crate::version::Feature;
 
@@ -49,11 +49,13 @@ pub fn merge(txn: &mut Txn<'_>, stream: StreamId, changes: &Producers) -> Result
 }
 
 /// Writes no tombstones for a stream without producers.
-pub fn remove(txn: &mut Txn<'_>, stream: StreamId) -> Result<Option<Producers>, StoreError> {
-    let table = read(txn, stream)?;
-    if table.is_some() {
+pub fn remove(txn: &mut Txn<'_>, stream: StreamId) -> Result<(), StoreError> {
+    if txn
+        .get(StreamProducers::FAMILY, &StreamProducers::key(&stream))?
+        .is_some()
+    {
         txn.remove::<StreamProducers>(&stream);
         txn.remove::<ProducerChanges>(&stream);
     }
-    Ok(table)
+    Ok(())
 }

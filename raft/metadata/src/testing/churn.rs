@@ -35,6 +35,17 @@ pub fn commands() -> BoxedStrategy<Command> {
             streams: ids.into_iter().map(|id| expiry(id, now_ms)).collect()
         }
         .into()),
+        (ids(), 0u32..3).prop_map(|(ids, limit)| DropTrimmedSegments {
+            streams: ids
+                .into_iter()
+                .map(|stream| DropSegments {
+                    stream,
+                    limit,
+                    now_ms: 5
+                })
+                .collect()
+        }
+        .into()),
         (ids(), 0u64..30_000).prop_map(|(ids, now_ms)| deletion(&ids, now_ms).into()),
         ids().prop_map(|ids| CloseStreamlets {
             streams: ids

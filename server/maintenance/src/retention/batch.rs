@@ -11,7 +11,7 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::Cause;
 
 use super::Retention;
-use crate::drops::{Drops, FEW_SEGMENTS, finish_all, tolerate_unread};
+use crate::drops::{Drops, FEW_SEGMENTS, Size, finish_all, tolerate_unread};
 
 impl Retention {
     /// Takes at most `BULK_STREAMS_MAX` streams that are not deleting.
@@ -28,11 +28,11 @@ impl Retention {
             } else if stream.config.delete_on_empty_min_age_secs > 0 && self.clock.is_disputed() {
                 // Dropping the last record starts the delete-on-empty timer at the earlier clock.
                 drops.round.postpone(1);
-            } else if let Some(command) = self.old_records(stream)? {
-                if may_batch && drops.is_small(stream.id, |link| is_old(link, &command))? {
+            } else if let Some((command, size)) = self.old_records(stream, drops)? {
+                if may_batch && size == Size::Small {
                     together.push((command, stream));
                 } else {
-                    alone.push(self.expire_alone(command, drops));
+                    alone.push(self.expire_alone(command, size, drops));
                 }
             } else {
                 due.empty.extend(self.emptiness(stream));
@@ -47,7 +47,11 @@ impl Retention {
         deleted.and(together).and(alone)
     }
 
-    fn old_records(&self, stream: &StreamRecord) -> Result<Option<ExpireSegments>, MetaError> {
+    fn old_records(
+        &self,
+        stream: &StreamRecord,
+        drops: &Drops<'_>,
+    ) -> Result<Option<(ExpireSegments, Size)>, MetaError> {
         let age_ms = match stream.config.retention {
             RetentionPolicy::Infinite => return Ok(None),
             RetentionPolicy::Age(_) if planted(Bug::RetainedTooShort) => 0,
@@ -68,9 +72,16 @@ impl Retention {
             now_ms,
         };
         // Below the trim point, expired records may still share a segment with younger ones.
-        let oldest = self.meta.state().chain(stream.id, stream.trim, 1)?.pop();
+        let links = drops.first_links(stream.id)?;
+        let size = Size::of(&links, |link| is_old(link, &command));
+        let oldest = match links.into_iter().find(|link| link.end_seq() > stream.trim) {
+            None => self.meta.state().chain(stream.id, stream.trim, 1)?.pop(),
+            found => found,
+        };
         let old_part = oldest.and_then(|link| link.first_old_part(command.appended_before_ms));
-        Ok(old_part.is_some_and(|end| end > stream.trim).then_some(command))
+        Ok(old_part
+            .is_some_and(|end| end > stream.trim)
+            .then_some((command, size)))
     }
 
     fn emptiness(&self, stream: &StreamRecord) -> Option<DeleteEmptyStream> {
@@ -116,9 +127,14 @@ impl Retention {
         expired.and(self.tell_owners(active).await)
     }
 
-    async fn expire_alone(&self, command: ExpireSegments, drops: &Drops<'_>) -> Result<(), MetaError> {
+    async fn expire_alone(
+        &self,
+        command: ExpireSegments,
+        size: Size,
+        drops: &Drops<'_>,
+    ) -> Result<(), MetaError> {
         let id = command.stream;
-        let turn = drops.turn(id, |link| is_old(link, &command)).await?;
+        let turn = drops.turn(size).await;
         let expired = self
             .chains
             .expire(id, command.appended_before_ms, command.now_ms)

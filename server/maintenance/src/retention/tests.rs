@@ -396,7 +396,18 @@ async fn expired_tokens_are_removed_from_version_3() {
 
 #[tokio::test]
 async fn one_pass_drops_trimmed_segments_and_manifests_on_every_page() {
+    assert_eq!(batches_of_a_trim_pass(Version(5)).await, 0);
+}
+
+#[tokio::test]
+async fn a_page_of_trimmed_streams_takes_one_entry() {
+    assert_eq!(batches_of_a_trim_pass(Feature::BatchedTrims.since()).await, 2);
+}
+
+/// Trims two pages of short streams and one stream with manifests.
+async fn batches_of_a_trim_pass(version: Version) -> u64 {
     let fixture = Fixture::new().await;
+    fixture.cell.meta.propose(SetVersion { version }).await.unwrap();
     let mut streams = fixture.pad_streams(4).await;
     fixture.flush_one_record_each(&streams).await;
     fixture.flush_and_pack_three().await;
@@ -424,4 +435,9 @@ async fn one_pass_drops_trimmed_segments_and_manifests_on_every_page() {
     let mut trims = Trims::new(NODE, retention(&fixture).clock, fixture.chains(), Duration::ZERO);
     trims.run(&Round::default()).await.unwrap();
     assert_eq!(meta.state().trimmed_streams(None, 0).unwrap(), []);
+    let costs = meta.apply_costs();
+    costs
+        .commands
+        .get("DropTrimmedSegments")
+        .map_or(0, |cost| cost.entries)
 }

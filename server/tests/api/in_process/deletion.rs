@@ -177,3 +177,30 @@ fn memory_peak_kib() -> u64 {
         .unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_active_streams_of_a_deleted_basin_are_closed_in_groups_and_their_rows_are_counted() {
+    const STREAMS: u64 = 20;
+    let node = Running::in_memory(env(), |_| {}).await;
+    for name in (0..STREAMS).map(stream) {
+        node.create(&name).await.unwrap();
+        node.append(&name, &[b"x"]).await.unwrap();
+    }
+    let rows = async |verb| {
+        node.metric(&format!("millrace_raft_rows_{verb}_total"))
+            .await
+            .unwrap()
+    };
+    let before = [rows("read").await, rows("written").await];
+    node.frontend.delete_basin(internal(), &node.basin).await.unwrap();
+    eventually("the basin is purged", async || {
+        node.meta.state().basin(&node.basin).unwrap().is_none()
+    })
+    .await;
+    let costs = node.meta.apply_costs();
+    let entries = |command| costs.commands.get(command).map_or(0, |cost| cost.entries);
+    assert_eq!(entries("CloseStreamlet"), 0);
+    assert!((1..STREAMS / 2).contains(&entries("CloseStreamlets")));
+    assert!(rows("read").await > before[0] + STREAMS && rows("written").await > before[1] + STREAMS);
+    node.stop().await;
+}
