@@ -35,8 +35,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// The node enforces the cluster's settings when this returns, and follows them. `stop` ends the audit log. Call it when the node's own
-    /// audit basin exists, if it has one.
+    /// The node enforces the cluster's settings when this returns, and follows them. `stop` ends the audit log. Call
+    /// it when the node's own audit basin exists, if it has one.
     pub async fn start(
         self,
         frontend: &Arc<Frontend>,

@@ -23,6 +23,7 @@ mod segments;
 mod sorting;
 mod store_outage;
 mod task_failures;
+mod usage;
 mod waiting;
 mod writers;
 mod zone_segments;
