@@ -386,7 +386,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         Command::IndexStreams(_) | Command::RebuildStreamIndex(_) => *command = CompareState {}.into(),
         Command::SumState(_) | Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::SetAuditRun(_) | Command::DeclareSettings(_) | Command::DropTrimmedSegments(_) => {
-            *command = CompareState {}.into()
+            *command = CompareState {}.into();
         }
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {

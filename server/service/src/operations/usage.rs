@@ -131,9 +131,12 @@ impl Frontend {
             None => {
                 let interval = only(Interval::Hour, asked.interval)?;
                 let readings = state.stored(&Holder::Basin(basin.clone()));
-                readings.map(|readings| match asked.byte_hours {
-                    true => vec![byte_hours(&readings, period, settled_secs)],
-                    false => vec![stored(&readings, period, interval, self.minute())],
+                readings.map(|readings| {
+                    vec![if asked.byte_hours {
+                        byte_hours(&readings, period, settled_secs)
+                    } else {
+                        stored(&readings, period, interval, self.minute())
+                    }]
                 })
             }
         };
