@@ -95,7 +95,7 @@ fn rare() -> BoxedStrategy<Command> {
 }
 
 /// The generator's world at a version of the cluster. Its basin is encrypted where the version allows that.
-fn world_at(version: Version) -> Vec<Command> {
+pub(super) fn world_at(version: Version) -> Vec<Command> {
     let mut world = random::world();
     for command in &mut world {
         if let Command::CreateBasin(c) = command {
@@ -286,6 +286,13 @@ fn keep_a_log() {
     let known = super::every_field::known();
     let mut runner = TestRunner::deterministic();
     let mut recorder = Recorder::default();
+    for script in super::keep_scripts::all() {
+        recorder.begin();
+        for command in script {
+            recorder.run(command);
+        }
+        recorder.compare();
+    }
     let mut versions = (1..=VERSION_MAX.0).map(Version).cycle();
     while recorder.kept.len() < ENTRIES.start || !recorder.missing(&known).is_empty() {
         assert!(

@@ -7,6 +7,7 @@ pub(crate) mod every_field;
 mod failure;
 mod forwarding;
 mod keep;
+mod keep_scripts;
 mod kept;
 mod legacy;
 mod power;

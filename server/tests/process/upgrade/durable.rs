@@ -8,14 +8,17 @@ use millrace_metadata::version::{Feature, VERSION_MAX};
 use millrace_testkit::http_client;
 use reqwest::Method;
 
+use crate::support::{Node, Scratch, Server, millrace, run};
+use crate::upgrade::backup::program_of;
 use crate::upgrade::life::PATIENCE;
 use crate::upgrade::opened::Running;
+use millrace_jepsen::live::process::Process;
 
 const BASIN: &str = "flushed-1";
 /// It has 200 records, and requires timestamps.
 const STREAM: &str = "log/3";
 
-/// Finalizes the upgrade through this node, and checks what versions 4 and 5 add before and after.
+/// Finalizes the upgrade through this node, and checks what versions 4 to 6 add before and after.
 pub async fn assert_finalizes(node: &Running) {
     if !node.meta.version().unwrap().has(Feature::DurableStreams) {
         assert_refused(node).await;
@@ -26,10 +29,19 @@ pub async fn assert_finalizes(node: &Running) {
         .build()
         .unwrap();
     let watch = client.basin(BASIN).unwrap().stream("watch").unwrap();
-    let refused = watch.create_watch(STREAM, Default::default()).await.unwrap_err();
-    assert!(refused.to_string().contains("needs version 5"), "{refused}");
+    // A watch from before the finalization goes on after it.
+    let has_watches = node.meta.version().unwrap().has(Feature::Watches);
+    match watch.create_watch(STREAM, Default::default()).await {
+        Ok(_) => assert!(has_watches),
+        Err(refused) => assert!(
+            !has_watches && refused.to_string().contains("needs version 5"),
+            "{refused}"
+        ),
+    }
     assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
-    watch.create_watch(STREAM, Default::default()).await.unwrap();
+    if !has_watches {
+        watch.create_watch(STREAM, Default::default()).await.unwrap();
+    }
     let mut updates = watch.follow_watch();
     let mut next = async || {
         tokio::time::timeout(PATIENCE, updates.next())
@@ -103,4 +115,40 @@ async fn read(node: &Running, stream: &str) -> (String, bool) {
     assert_eq!(response.headers()["content-type"], "application/octet-stream");
     let is_closed = response.headers().contains_key("stream-closed");
     (response.text().await.unwrap(), is_closed)
+}
+
+#[tokio::test]
+#[ignore = "needs the programs of earlier releases, which dev/scripts/release.sh builds"]
+async fn clients_notice_that_an_earlier_release_creates_a_plain_stream_instead_of_a_watch()
+-> anyhow::Result<()> {
+    let scratch = Scratch::new("no-watches")?;
+    let node = Node::local(scratch.path(), "node");
+    let mut command = node.server(tokio::process::Command::new(program_of("6a192bc").await));
+    let server = Server::ready(Process::spawn(&mut command, &node.log)?).await?;
+    let basin = Client::builder()
+        .endpoints([server.url()])
+        .build()?
+        .basin(BASIN)?;
+    basin.create(Default::default()).await?;
+    let refused = basin
+        .stream("a")?
+        .create_watch("s", Default::default())
+        .await
+        .unwrap_err();
+    assert!(
+        refused.to_string().contains("does not support watches"),
+        "{refused}"
+    );
+    let create = [
+        "create",
+        &format!("{BASIN}/b"),
+        "--watch",
+        "s",
+        "--url",
+        server.url(),
+    ];
+    run(&mut millrace(&create))
+        .await
+        .assert_fails("does not support watches");
+    server.kill().await
 }

@@ -1,7 +1,9 @@
-//! Streams of the Durable Streams protocol in kept data, from cluster version 4 on.
+//! Streams of the Durable Streams protocol in kept data, from cluster version 4 on, and a watch from version 5 on.
 
 use millrace_testkit::http_client;
+use millrace_testkit::wait::eventually;
 use reqwest::{Method, RequestBuilder, Response};
+use serde_json::{Value, json};
 
 pub const BASIN: &str = "kept-durable";
 const TEN_YEARS: &str = "315360000";
@@ -39,6 +41,10 @@ pub async fn add(url: &str) {
         }
     }
     send(put("done").header("stream-closed", "true").body("the end")).await;
+    let watch = json!({"stream": "inbox", "watch": {"prefix": "runs/"}, "config": {"retention_policy": {"infinite": {}}}});
+    let create = http_client::new().post(format!("{url}/v1/streams"));
+    send(create.header("s2-basin", BASIN).json(&watch)).await;
+    send(put("runs/old").body("1")).await;
 }
 
 /// `offset` follows the second message of `chat`. By default it is read from the stream `offset`.
@@ -61,4 +67,24 @@ pub async fn assert_present(url: &str, offset: Option<String>) {
     let done = get("done").await;
     assert_eq!(done.headers()["stream-closed"], "true");
     assert_eq!(done.text().await.unwrap(), "the end");
+}
+
+/// The watch lists its old stream, and reports a new one.
+pub async fn assert_watch_works(url: &str, new: &str) {
+    let get = async |path: &str| {
+        let get = http_client::new().get(format!("{url}/v1/streams/inbox/{path}"));
+        send(get.header("s2-basin", BASIN))
+            .await
+            .json::<Value>()
+            .await
+            .unwrap()
+    };
+    let page = get("watched?prefix=runs/old").await;
+    assert_eq!(page["streams"][0]["stream"], "runs/old");
+    send(request(url, Method::PUT, new).body("1")).await;
+    let events = format!("records?seq_num={}&wait=1", page["next_seq_num"]);
+    eventually("the new stream is reported", async || {
+        get(&events).await.to_string().contains(new)
+    })
+    .await;
 }

@@ -1,5 +1,6 @@
 //! What earlier releases have stored and know, held against this one: docs/internals/contributing.md has how they are kept.
 
+mod account;
 mod backup;
 mod durable;
 mod keep;

@@ -42,7 +42,7 @@ pub struct Running {
 impl Running {
     pub async fn start(settings: Settings, world: &Then) -> Self {
         let settings = Settings {
-            http_addr: Some(([127, 0, 0, 1], 0).into()),
+            http_addr: settings.http_addr.or(Some(([127, 0, 0, 1], 0).into())),
             deletion_grace: Some(GRACE),
             ..settings
         };
@@ -180,6 +180,9 @@ pub async fn assert_usable(node: &Running, release: &Release) {
     if release.version >= 4 {
         super::kept_durable::assert_present(&node.url, None).await;
     }
+    if release.version >= 5 {
+        super::kept_durable::assert_watch_works(&node.url, "runs/before").await;
+    }
     Life::append_to_kept([node.url.as_str()]).await;
     assert_eq!(
         node.meta.version().unwrap().0,
@@ -195,6 +198,9 @@ async fn nodes_of_earlier_releases_open_whole() {
         let besides = async |node: &Running| {
             assert_usable(node, &release).await;
             assert_finalizes(node).await;
+            if release.version >= 5 {
+                super::kept_durable::assert_watch_works(&node.url, "runs/after").await;
+            }
         };
         assert_opens(node_in(dir.path()), &kept, besides).await;
     }
@@ -268,7 +274,9 @@ fn archives_below(dir: &Path) -> Vec<PathBuf> {
 async fn larger_nodes_of_earlier_releases_open_whole() {
     let dir = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
     let dir = dir.expect("set MILLRACE_KEPT_NODES to the absolute path of a directory with archives");
-    let archives = archives_below(&dir);
+    let mut archives = archives_below(&dir);
+    // `account.rs` opens a copy of this one.
+    archives.retain(|it| !it.ends_with("a2e026f-account.tar.zst"));
     assert!(
         !archives.is_empty(),
         "no archives in {}: set MILLRACE_KEPT_NODES to a directory that has some",
@@ -282,6 +290,9 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
             if node.meta.version().unwrap().0 >= 4 {
                 let offset = std::fs::read_to_string(archive.with_extension("").with_extension("offset"));
                 super::kept_durable::assert_present(&node.url, offset.ok()).await;
+            }
+            if node.meta.version().unwrap().0 >= 5 {
+                super::kept_durable::assert_watch_works(&node.url, "runs/new").await;
             }
         };
         let besides = async |node: &Running| {
