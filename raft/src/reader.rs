@@ -13,7 +13,7 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::*;
 use millrace_metadata::record::account::{Account, DirectoryEntry, LocalRevocation, Unreported};
-use millrace_metadata::record::watch::WatchTotals;
+use millrace_metadata::record::watch::{Outbox, Watch, WatchTotals};
 use millrace_metadata::record::{Security, Uptimes};
 use millrace_metadata::version::Version;
 
@@ -199,9 +199,10 @@ at_one_moment! {
     unreported_basins(after: Option<&BasinName>, limit: usize) -> Vec<(BasinName, Unreported)>;
     local_revocations(limit: usize) -> Vec<LocalRevocation>;
     watch_totals() -> WatchTotals;
-    watches_of(basin: BasinId, name: &str) -> Vec<StreamId>;
-    outboxes(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
-    outbox_page(watch: StreamId, limit: usize) -> Option<OutboxPage>;
+    watches_of(basin: BasinId, name: &str) -> Vec<(StreamId, Watch)>;
+    watch_revision(basin: BasinId) -> Option<u64>;
+    outboxes(after: Option<StreamId>, limit: usize) -> Vec<(StreamId, Outbox)>;
+    outbox_page(watch: StreamId, bytes_max: usize) -> Option<OutboxPage>;
     check_index() -> IndexVerdict;
 }
 

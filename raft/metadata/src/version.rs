@@ -135,6 +135,8 @@ features! {
     BatchedTrims since 6,
     /// Voters declare the settings by which one of them deletes for all.
     SharedSettings since 6,
+    /// Watches record their creators, and the limits on watches and their events apply to each tenant.
+    WatchTenants since 6,
 }
 
 impl Version {

@@ -16,7 +16,7 @@ use millrace_metadata::command::{Command, Response, StateChecksum};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::memo::Memo;
-use millrace_metadata::state::table::{ACCOUNT, Outboxes, WatchPrefixes};
+use millrace_metadata::state::table::{ACCOUNT, Outboxes, WatchPrefixes, WatchRevisions};
 use millrace_metadata::state::txn::{Changes, Txn};
 use millrace_metadata::version::{TooNew, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -351,6 +351,7 @@ impl Machine {
         let changes = self.known(txn.into_changes());
         let signals = [
             (WatchPrefixes::PREFIX, &self.watches),
+            (WatchRevisions::PREFIX, &self.watches),
             (Outboxes::PREFIX, &self.outboxes),
             (ACCOUNT, &self.account),
         ]

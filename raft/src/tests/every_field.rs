@@ -9,6 +9,7 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_metadata::pb::refusal::Reason;
 use millrace_metadata::record::Issuer;
 use millrace_metadata::record::index::{Due, TrimmedSegment};
+use millrace_metadata::record::prefix_tree::Tree;
 use millrace_metadata::record::usage::Holder;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::table::*;
@@ -329,5 +330,8 @@ fn check_tables(codecs: &mut Codecs) {
     table::<WatchPrefixes>(codecs, "WatchPrefix", (basin, true, b"s/".to_vec()));
     table::<Outboxes>(codecs, "Outbox", stream);
     table::<OutboxRows>(codecs, "OutboxRow", (stream, Default::default()));
+    table::<OutboxShares>(codecs, "OutboxShare", number);
+    table::<WatchRevisions>(codecs, "WatchRevision", basin);
+    table::<PrefixNodes>(codecs, "PrefixNode", (Tree { number, basin }, b"s/".to_vec()));
     table::<BasinBytes>(codecs, "BasinBytes", basin);
 }

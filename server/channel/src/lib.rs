@@ -25,6 +25,7 @@ pub mod claims;
 mod closing;
 pub mod cut_mark;
 mod deleted;
+pub mod fair_budget;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixture;
 pub mod flush;

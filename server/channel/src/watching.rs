@@ -1,14 +1,17 @@
 //! Turns a channel's acknowledgements into [prompt events](crate::prompt).
 //!
-//! Each active stream remembers its watches until any watch is created or deleted, so most appends read no metadata.
+//! Each active stream remembers its watches until those of its basin change, so most appends read no metadata.
 
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::StreamId;
+use millrace_api::id::{BasinId, StreamId};
 use millrace_metadata::error::StoreError;
+use millrace_metadata::record::tenant::Shares;
 use millrace_metadata::record::watch::Identity;
 use millrace_raft::group::Meta;
+use rustc_hash::FxHashMap;
 use tokio::sync::watch;
 
 use crate::prompt::PromptEvents;
@@ -19,7 +22,14 @@ use crate::streamlet::Streamlet;
 #[derive(Default)]
 pub struct Watchers {
     generation: u64,
-    watched: Option<Box<(Identity, Vec<StreamId>)>>,
+    /// The stream's basin, and the revision of its watches that was read.
+    revision: Option<(BasinId, u64)>,
+    watched: Option<Box<Watched>>,
+}
+
+struct Watched {
+    identity: Identity,
+    watches: Vec<(StreamId, Shares)>,
 }
 
 pub struct Watching {
@@ -29,6 +39,8 @@ pub struct Watching {
     /// Counts the changes of the cluster's watches, from 1.
     generation: u64,
     has_watches: bool,
+    /// The revisions of the basins that were asked for in this generation.
+    revisions: FxHashMap<BasinId, Option<u64>>,
 }
 
 impl Watching {
@@ -41,6 +53,7 @@ impl Watching {
             changed,
             generation: 0,
             has_watches: false,
+            revisions: FxHashMap::default(),
         }
     }
 
@@ -49,16 +62,17 @@ impl Watching {
         if self.changed.has_changed().unwrap_or(false) {
             self.changed.mark_unchanged();
             self.generation += 1;
-            // After an error, `look_up` reports it.
+            self.revisions = FxHashMap::default();
+            // After an error, `update` reports it.
             self.has_watches = !self.meta.state().watch_totals().is_ok_and(|it| it.watches == 0);
         }
         self.has_watches
     }
 
-    /// Queues events for the streams that were acknowledged or deleted since the last call.
+    /// Queues events for the streams that were acknowledged since the last call.
     pub(crate) fn report(&mut self, state: &mut ChannelState) {
-        let (acknowledged, deleted, streams) = state.take_changed();
-        if (acknowledged.len() == 0 && deleted.len() == 0) || !self.has_watches() {
+        let (acknowledged, streams) = state.take_changed();
+        if acknowledged.len() == 0 || !self.has_watches() {
             return;
         }
         for stream in acknowledged {
@@ -69,43 +83,64 @@ impl Watching {
             if streamlet.is_undecided && !planted(Bug::EventWhileUndecided) {
                 continue;
             }
-            if streamlet.watchers.generation != self.generation {
-                match self.look_up(stream) {
-                    Ok(watchers) => streamlet.watchers = watchers,
-                    Err(error) => tracing::error!(%stream, %error, "failed to read the watches of a stream"),
-                }
+            if streamlet.watchers.generation != self.generation
+                && let Err(error) = self.update(stream, &mut streamlet.watchers)
+            {
+                tracing::error!(%stream, %error, "failed to read the watches of a stream");
             }
             self.push(stream, streamlet);
         }
-        // This replaces a waiting event, which would otherwise follow the outbox's report of the deletion.
-        for (stream, streamlet) in deleted {
-            self.push(stream, &streamlet);
-        }
     }
 
-    fn look_up(&self, stream: StreamId) -> Result<Watchers, StoreError> {
-        let (state, mut watched) = (self.meta.state(), None);
-        if let Some(record) = state.stream_by_id(stream)?.filter(|it| it.is_watchable()) {
-            let watches = state.watches_of(record.basin, &record.name)?;
-            watched = (!watches.is_empty()).then(|| Box::new((record.identity(), watches)));
+    fn update(&mut self, stream: StreamId, watchers: &mut Watchers) -> Result<(), StoreError> {
+        if let Some((basin, revision)) = watchers.revision
+            && self.revision(basin)? == Some(revision)
+        {
+            watchers.generation = self.generation;
+            return Ok(());
         }
-        Ok(Watchers {
+        let (state, mut revision, mut watched) = (self.meta.state(), None, None);
+        if let Some(record) = state.stream_by_id(stream)? {
+            // The revision comes first, so that the watches are at least as new.
+            revision = state.watch_revision(record.basin)?.map(|it| (record.basin, it));
+            let mut watches = state.watches_of(record.basin, &record.name)?;
+            watches.retain(|(_, watch)| record.is_watchable() && !watch.outbox_only);
+            watched = (!watches.is_empty()).then(|| {
+                let watches = watches
+                    .iter()
+                    .map(|(id, watch)| (*id, watch.shares(record.basin)));
+                Box::new(Watched {
+                    identity: record.identity(),
+                    watches: watches.collect(),
+                })
+            });
+        }
+        *watchers = Watchers {
             generation: self.generation,
+            revision,
             watched,
+        };
+        Ok(())
+    }
+
+    fn revision(&mut self, basin: BasinId) -> Result<Option<u64>, StoreError> {
+        Ok(match self.revisions.entry(basin) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => *unknown.insert(self.meta.state().watch_revision(basin)?),
         })
     }
 
     fn push(&self, stream: StreamId, streamlet: &Streamlet) {
-        let Some((identity, watches)) = streamlet.watchers.watched.as_deref() else {
+        let Some(Watched { identity, watches }) = streamlet.watchers.watched.as_deref() else {
             return;
         };
         let mut queues = self.events.queues.lock();
         if queues.is_empty() {
             self.events.arrived.notify_one();
         }
+        let event = identity.event(streamlet.tail().seq_num, streamlet.closed_at(), false);
         for watch in watches {
-            let event = identity.event(streamlet.tail().seq_num, streamlet.closed_at(), streamlet.closing);
-            queues.push(*watch, stream, event);
+            queues.push(*watch, stream, event.clone());
         }
     }
 }

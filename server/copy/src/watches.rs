@@ -10,7 +10,7 @@ use crate::copier::Copier;
 use crate::stream::{Step, Visited, foreign};
 use crate::sweep::Job;
 
-/// A watch that waits until all streams are open, because each opening would change its epoch.
+/// A watch that waits until all streams are open, because an opening could change its epoch.
 pub struct Pending {
     basin: BasinName,
     name: StreamName,

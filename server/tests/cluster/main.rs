@@ -38,4 +38,5 @@ mod top;
 mod traces;
 mod upgrade;
 mod usage;
+mod watches;
 mod workers;

@@ -1,5 +1,7 @@
 //! A watch and its consumer through the init file, a kill, restores and a copy.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use futures::{Stream, StreamExt};
 use millrace_client::{Client, Error, WatchUpdate, WatchedStream};
@@ -136,5 +138,28 @@ async fn a_consumer_misses_nothing_across_a_kill_restores_and_a_copy() -> Result
     let copied = consumer.listed().await;
     assert_eq!((copied.name, copied.tag, copied.tail), (first.name, first.tag, 2));
     consumer.reaches(append(&target).await?).await;
+    Ok(())
+}
+
+/// Takes 30 seconds, after which a consumer checks its position.
+#[tokio::test]
+async fn a_consumer_notices_a_new_epoch_that_cannot_be_announced() -> Result<()> {
+    let scratch = Scratch::new("full-watch")?;
+    let [init, limits] = ["init.toml", "limits.toml"].map(|name| scratch.path().join(name));
+    std::fs::write(&init, INIT)?;
+    std::fs::write(&limits, "[streams.'watched-basin/inbox']\nstorage = '0B'")?;
+    let args = [
+        "--init-file",
+        init.to_str().unwrap(),
+        "--limits",
+        limits.to_str().unwrap(),
+    ];
+    let server = Node::local(scratch.path(), "node").with(args).start().await?;
+    let mut consumer = Consumer::new(&server)?;
+    while consumer.next().await != WatchUpdate::Listed {}
+    append(&server).await?;
+    let update = timeout(PATIENCE + Duration::from_secs(60), consumer.0.next()).await?;
+    assert_eq!(update.transpose()?, Some(WatchUpdate::Reset));
+    assert!(matches!(consumer.next().await, WatchUpdate::Stream(it) if it.tail == 1));
     Ok(())
 }

@@ -12,7 +12,8 @@ use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::command::{
-    CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex, RenewStream, RenewStreams,
+    CreateActiveStream, CreateMode, CreateStream, ForgetOutboxPages, Probe, RebuildStreamIndex, RenewStream,
+    RenewStreams,
 };
 use millrace_metadata::query::ChannelRecord;
 use millrace_metadata::refused::Refused;
@@ -267,6 +268,8 @@ async fn probe(meta: &Meta, world: &World) -> bool {
         .await
     } else if earlier == Version(4) {
         meta.propose(RenewStreams { streams: Vec::new() }).await.map(drop)
+    } else if earlier == Version(5) {
+        meta.propose(ForgetOutboxPages::default()).await
     } else {
         let (stream, now_ms) = (StreamId(1), 0);
         match meta.propose(RenewStream { stream, now_ms }).await {

@@ -11,11 +11,12 @@ use crate::known::Known;
 
 /// The directories in `dev/releases/`, with the newest cluster version that each release knows. A release of the current
 /// version is left out: there is no upgrade from it to finalize.
-pub const RELEASES: [(&str, Version); 4] = [
+pub const RELEASES: [(&str, Version); 5] = [
     ("030deb2", Version::FIRST),
     ("1a52e65", Version(2)),
     ("2f63f1d", Version(3)),
     ("6a192bc", Version(4)),
+    ("a2e026f", Version(5)),
 ];
 /// The command that finalises an upgrade.
 pub const SET_VERSION: &str = "Command.33";
@@ -78,6 +79,9 @@ const SYSTEM_ROWS: &[(&[u8], &str)] = &[
     (b"watch/p", "WatchPrefix"),
     (b"watch/o", "Outbox"),
     (b"watch/r", "OutboxRow"),
+    (b"watch/s", "OutboxShare"),
+    (b"watch/v", "WatchRevision"),
+    (b"watch/n", "PrefixNode"),
 ];
 
 pub struct Earlier {

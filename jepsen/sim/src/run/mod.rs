@@ -190,7 +190,13 @@ impl Run {
                 Versions::Upgraded
                     if self.workload.is_none_or(|it| it == Workload::Durable) && self.seed % 4 == 3 =>
                 {
-                    Some(Releases::of_version(4, self.seed, self.nodes, findings.clone()))
+                    let version = if self.seed % 8 == 3 { 4 } else { 5 };
+                    Some(Releases::of_version(
+                        version,
+                        self.seed,
+                        self.nodes,
+                        findings.clone(),
+                    ))
                 }
                 Versions::Upgraded => Some(Releases::new(self.seed, self.nodes, findings.clone())),
             },

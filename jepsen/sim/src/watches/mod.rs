@@ -17,6 +17,7 @@ use millrace_api::json::{self, WatchEvent};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_client::{Basin, ReadOptions};
 use millrace_metadata::command::{CreateMode, CreateStream, CreateWatch};
+use millrace_metadata::record::tenant::Creator;
 use millrace_metadata::record::watch::Watch;
 use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
@@ -92,6 +93,7 @@ impl Watches {
         }
         self.create_at.set(now + RETRY_PAUSE);
         let mut rng = SmallRng::seed_from_u64(self.seed);
+        let has_tenants = meta.version()?.has(Feature::WatchTenants);
         for name in NAMES {
             let create = CreateStream {
                 basin: BasinName::new(BASIN)?,
@@ -107,6 +109,7 @@ impl Watches {
             };
             let watch = Watch {
                 epoch: rng.random(),
+                creator: has_tenants.then(Creator::default),
                 outbox_only: name != PROMPT,
                 outbox_bytes: (name == SMALL).then(|| rng.random_range(100..600)),
                 ..Watch::default()

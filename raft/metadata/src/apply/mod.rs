@@ -25,6 +25,7 @@
 //! | `watch`, `outbox` | watches, and their events, which `outbox` queues after every other command |
 //! | `account`, `directory`, `mirror` | an account of several clusters, whose history `account` extends after every other command |
 //! | `legacy` | moves and checksums below cluster version 3 |
+//! | `legacy_watches` | the registry of watches that were created below cluster version 6 |
 //!
 //! [`rewrite`] has no commands: it has the changes that a forced recovery makes outside the log.
 
@@ -40,6 +41,7 @@ mod flush;
 mod import;
 mod index;
 mod legacy;
+mod legacy_watches;
 mod marks;
 mod merge;
 mod mirror;
@@ -221,6 +223,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ExpireStream(c) => durable::expire(txn, c, index),
         Command::CreateWatch(c) => watch::create(txn, c, index),
         Command::ForgetEvents(c) => outbox::forget(txn, c),
+        Command::ForgetOutboxPages(c) => outbox::forget_pages(txn, c, index),
         Command::SetAccount(c) => account::set(txn, c),
         Command::ChangeRoster(c) => account::change_roster(txn, c),
         Command::MirrorAccount(c) => mirror::apply(txn, c),

@@ -6,23 +6,52 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_api::bug::{Bug, planted};
+use millrace_api::durable::Tags;
 use millrace_api::id::StreamId;
 
-use super::Outcome;
-use crate::command::{FORGOTTEN_ROWS_MAX, ForgetEvents, Response};
+use super::{Outcome, churn};
+use crate::command::{FORGOTTEN_ROWS_MAX, ForgetEvents, ForgetOutboxPages, Response};
 use crate::error::StoreError;
 use crate::query::View;
 use crate::record::StreamRecord;
-use crate::record::watch::{Event, Outbox, OutboxPosition, WatchTotals};
+use crate::record::tenant::fair_room;
+use crate::record::watch::{Event, Outbox, OutboxPosition, OutboxRow, WatchTotals};
 use crate::state::keys::key_after;
-use crate::state::table::{OutboxRows, Outboxes, ReadTable, Streams, Table, WatchTotalsTable};
+use crate::state::table::{OutboxRows, OutboxShares, Outboxes, ReadTable, Streams, Table, WatchTotalsTable};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 const EVENTS_PER_ROW: usize = 16;
 const ENTRY_BYTES_MAX: u64 = 16 << 20;
 const CLUSTER_BYTES_MAX: u64 = 256 << 20;
-/// An outbox grows only while this many times its size stays free, so the largest ones overflow first.
-const FREE_FACTOR: u64 = 7;
+
+/// What a change of a stream's row means for its watches.
+enum Change {
+    Event(Event),
+    /// An import has ended with a tag that an earlier stream of this name may have had.
+    ImportedTag,
+    /// Earlier events may now be wrong.
+    Invalidation,
+}
+
+fn classify(old: Option<&StreamRecord>, new: &StreamRecord, has_tenants: bool) -> Option<Change> {
+    match old {
+        Some(old) if old.deletion.is_some() => None,
+        Some(old) if old.is_importing() && has_tenants => match new.flushed_event()? {
+            event if event.tag == Tags::of(new.id).own => Some(Change::Event(event)),
+            _ => Some(Change::ImportedTag),
+        },
+        // A repair has lost records or, below version 6, an import has ended.
+        Some(old) if old.durable_settings().tags.own != new.durable_settings().tags.own => {
+            Some(Change::Invalidation)
+        }
+        _ => {
+            let before = old.and_then(StreamRecord::flushed_event);
+            let event = new.flushed_event().filter(|it| Some(it) != before.as_ref());
+            event.map(Change::Event)
+        }
+    }
+}
 
 /// Call it once, after the command has written its rows to `txn`.
 pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
@@ -30,83 +59,165 @@ pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
     if written.is_empty() || View::new(&*txn).watch_totals()?.watches == 0 {
         return Ok(());
     }
-    let mut events = BTreeMap::<StreamId, Vec<Event>>::new();
+    let has_tenants = txn.version()?.has(Feature::WatchTenants);
+    let mut queued = BTreeMap::<StreamId, OutboxRow>::new();
     let mut invalidated = BTreeSet::new();
+    let mut finder = View::new(&*txn).watch_finder();
     for (id, _) in written {
         let Some(new) = txn.row::<Streams>(&id)? else {
             continue;
         };
         let watches = match new.watch {
             Some(_) => vec![id],
-            None => View::new(&*txn).watches_of(new.basin, &new.name)?,
+            None => finder.watches_of(new.basin, &new.name)?,
         };
         if watches.is_empty() {
             continue;
         }
-        match txn.base().row::<Streams>(&id)? {
-            Some(old) if old.deletion.is_some() => {}
-            // A repair has lost records, or an import may have brought back a stream that was reported as deleted.
-            Some(old) if old.durable_settings().tags.own != new.durable_settings().tags.own => {
-                invalidated.extend(watches);
-            }
-            old => {
-                let before = old.as_ref().and_then(StreamRecord::flushed_event);
-                if let Some(event) = new.flushed_event().filter(|it| Some(it) != before.as_ref()) {
-                    for watch in watches {
-                        events.entry(watch).or_default().push(event.clone());
-                    }
+        let Some(change) = classify(txn.base().row::<Streams>(&id)?.as_ref(), &new, has_tenants) else {
+            continue;
+        };
+        for watch in watches {
+            match &change {
+                Change::Event(event) if event.deleted || !has_tenants => {
+                    queued.entry(watch).or_default().events.push(event.clone());
                 }
+                Change::Event(_) => queued.entry(watch).or_default().streams.push(id),
+                Change::ImportedTag if !may_count_as_deleted(txn, watch, &new.name)? => {
+                    queued.entry(watch).or_default().streams.push(id);
+                }
+                Change::ImportedTag | Change::Invalidation => invalidated.extend([watch]),
             }
         }
     }
+    drop(finder);
     for watch in invalidated {
         advance_epoch(txn, watch, 1, index)?;
     }
-    let mut events = Vec::from_iter(events);
-    // If the entry is too large, the busiest watches overflow.
-    events.sort_by_key(|(_, events)| events.len());
     let mut room = ENTRY_BYTES_MAX;
-    for (watch, events) in events {
-        room -= push(txn, watch, &events, room, index)?;
+    for demand in smallest_first(txn, queued, has_tenants)? {
+        room -= push(txn, demand, room, index)?;
     }
     Ok(())
 }
 
+fn may_count_as_deleted(txn: &Txn<'_>, watch: StreamId, name: &str) -> Result<bool, StoreError> {
+    let watch = txn.row::<Streams>(&watch)?.and_then(|it| it.watch);
+    Ok(watch.is_some_and(|it| !it.is_without_deletions && name.starts_with(&it.spec.prefix)))
+}
+
+/// The events of one entry for one watch.
+struct Demand {
+    id: StreamId,
+    /// Empty below version 6.
+    shares: Vec<u64>,
+    watch_max: Option<u64>,
+    events: OutboxRow,
+}
+
+/// If an entry is too large, the busiest watches of the busiest tenants overflow.
+fn smallest_first(
+    txn: &Txn<'_>,
+    queued: BTreeMap<StreamId, OutboxRow>,
+    has_tenants: bool,
+) -> Result<Vec<Demand>, StoreError> {
+    let (mut demands, mut by_share) = (Vec::new(), BTreeMap::<u64, u64>::new());
+    for (id, events) in queued {
+        let Some((basin, watch)) = txn
+            .row::<Streams>(&id)?
+            .and_then(|it| Some((it.basin, it.watch?)))
+        else {
+            continue;
+        };
+        let shares = if has_tenants {
+            watch.shares(basin).into()
+        } else {
+            Vec::new()
+        };
+        for share in &shares {
+            *by_share.entry(*share).or_default() += events.bytes();
+        }
+        demands.push(Demand {
+            id,
+            shares,
+            watch_max: watch.outbox_bytes,
+            events,
+        });
+    }
+    demands.sort_by_cached_key(|it| {
+        let of_tenant: u64 = it.shares.iter().map(|share| by_share[share]).sum();
+        (of_tenant, it.events.events.len() + it.events.streams.len())
+    });
+    Ok(demands)
+}
+
 /// Returns the bytes that it has added, at most `room`.
-fn push(
-    txn: &mut Txn<'_>,
-    watch: StreamId,
-    events: &[Event],
-    room: u64,
-    index: u64,
-) -> Result<u64, StoreError> {
-    let bytes: u64 = events.iter().map(Event::bytes).sum();
-    let grown = bytes + txn.row::<Outboxes>(&watch)?.map_or(0, |it| it.bytes);
-    let watch_max = txn.row::<Streams>(&watch)?.and_then(|it| it.watch?.outbox_bytes);
-    let total = bytes + View::new(&*txn).watch_totals()?.outbox_bytes;
-    if bytes > room
-        || total + FREE_FACTOR * grown > CLUSTER_BYTES_MAX
-        || watch_max.is_some_and(|max| grown > max)
+fn push(txn: &mut Txn<'_>, demand: Demand, room: u64, index: u64) -> Result<u64, StoreError> {
+    let Demand {
+        id,
+        shares,
+        watch_max,
+        events,
+    } = demand;
+    let bytes = events.bytes();
+    let outbox = txn.row::<Outboxes>(&id)?.unwrap_or_default();
+    let mut held = [outbox.bytes; 3];
+    for (held, share) in held.iter_mut().zip(&shares) {
+        *held = txn.row::<OutboxShares>(share)?.unwrap_or(0);
+    }
+    let total = View::new(&*txn).watch_totals()?.outbox_bytes;
+    if bytes > room.min(fair_room(CLUSTER_BYTES_MAX, total, held, outbox.bytes))
+        || watch_max.is_some_and(|max| outbox.bytes + bytes > max)
     {
         // Even if the last epoch is still pending here, its announcement may have been read already.
-        advance_epoch(txn, watch, u64::from(!planted(Bug::OverflowKeepsEpoch)), index)?;
-        edit_outbox(txn, watch, index, |outbox| outbox.has_overflowed = true)?;
+        advance_epoch(txn, id, u64::from(!planted(Bug::OverflowKeepsEpoch)), index)?;
+        edit_outbox(txn, id, index, |outbox| outbox.has_overflowed = true)?;
         edit_totals(txn, |totals| totals.overflows += 1)?;
         return Ok(0);
     }
-    for (part, row) in (1..).zip(events.chunks(EVENTS_PER_ROW)) {
-        txn.write::<OutboxRows>(&(watch, OutboxPosition { index, part }), &row.to_vec());
+    let of_events = events.events.chunks(EVENTS_PER_ROW).map(|it| (it, &[][..]));
+    let of_streams = events.streams.chunks(EVENTS_PER_ROW).map(|it| (&[][..], it));
+    for (part, (events, streams)) in (1..).zip(of_events.chain(of_streams)) {
+        let (events, streams) = (events.to_vec(), streams.to_vec());
+        txn.write::<OutboxRows>(
+            &(id, OutboxPosition { index, part }),
+            &OutboxRow { events, streams },
+        );
     }
-    edit_outbox(txn, watch, index, |outbox| outbox.bytes = grown)?;
-    edit_totals(txn, |totals| totals.outbox_bytes = total)?;
+    if events.events.iter().any(|it| it.deleted)
+        && let Some(mut record) = txn.row::<Streams>(&id)?
+        && let Some(watch) = &mut record.watch
+        && std::mem::take(&mut watch.is_without_deletions)
+    {
+        txn.write::<Streams>(&id, &record);
+    }
+    // An outbox from before version 6 begins to count now.
+    let uncounted = if outbox.shares.is_empty() { outbox.bytes } else { 0 };
+    edit_shares(txn, &shares, |held| held + uncounted + bytes)?;
+    edit_outbox(txn, id, index, |it| {
+        (it.bytes, it.shares) = (outbox.bytes + bytes, shares);
+    })?;
+    edit_totals(txn, |totals| totals.outbox_bytes += bytes)?;
     Ok(bytes)
 }
 
+fn edit_shares(txn: &mut Txn<'_>, shares: &[u64], edit: impl Fn(u64) -> u64) -> Result<(), StoreError> {
+    for share in shares {
+        match edit(txn.row::<OutboxShares>(share)?.unwrap_or(0)) {
+            0 => txn.remove::<OutboxShares>(share),
+            held => txn.write::<OutboxShares>(share, &held),
+        }
+    }
+    Ok(())
+}
+
+/// With the index 0, the events that wait in the outbox are still written.
 pub fn advance_epoch(txn: &mut Txn<'_>, id: StreamId, step: u64, index: u64) -> Result<(), StoreError> {
     if let Some(mut record) = txn.row::<Streams>(&id)?
         && let Some(watch) = &mut record.watch
     {
         watch.epoch = watch.epoch.wrapping_add(step);
+        watch.is_without_deletions = index > 0 && txn.version()?.has(Feature::WatchTenants);
         txn.write::<Streams>(&id, &record);
     }
     announce_epoch(txn, id, index)
@@ -119,6 +230,18 @@ pub fn announce_epoch(txn: &mut Txn<'_>, watch: StreamId, index: u64) -> Result<
     })
 }
 
+pub fn forget_pages(txn: &mut Txn<'_>, c: &ForgetOutboxPages, index: u64) -> Outcome<Response> {
+    churn::each(txn, &c.written, forget)?;
+    churn::each(txn, &c.dropped, |txn, one| {
+        let record = txn.row::<Streams>(&one.watch)?;
+        let watch = record.as_ref().and_then(StreamRecord::live_watch);
+        if watch.is_some_and(|it| it.epoch == one.epoch) {
+            advance_epoch(txn, one.watch, 1, index)?;
+        }
+        forget(txn, one)
+    })
+}
+
 pub fn forget(txn: &mut Txn<'_>, c: &ForgetEvents) -> Outcome<Response> {
     let Some(mut outbox) = txn.row::<Outboxes>(&c.watch)? else {
         return Ok(Response::Done);
@@ -128,11 +251,12 @@ pub fn forget(txn: &mut Txn<'_>, c: &ForgetEvents) -> Outcome<Response> {
         let [from, end] = [outbox.after, c.through].map(|at| key_after(&OutboxRows::key(&(c.watch, at))));
         for (key, row) in txn.rows_between::<OutboxRows>(&from, Some(&end), FORGOTTEN_ROWS_MAX)? {
             txn.remove::<OutboxRows>(&key);
-            freed += row.iter().map(Event::bytes).sum::<u64>();
+            freed += row.bytes();
             outbox.after = key.1;
         }
     }
     outbox.bytes = outbox.bytes.saturating_sub(freed);
+    edit_shares(txn, &outbox.shares, |held| held.saturating_sub(freed))?;
     edit_totals(txn, |totals| {
         totals.outbox_bytes = totals.outbox_bytes.saturating_sub(freed);
     })?;

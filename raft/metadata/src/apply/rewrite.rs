@@ -13,11 +13,12 @@ use super::{outbox, segments, watch};
 use crate::command::FORK_DEPTH_MAX;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
+use crate::record::watch::WATCH_TREE;
 use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
 use crate::state::producers;
 use crate::state::table::{
-    AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments,
-    StreamProducers, Streams, WatchPrefixes,
+    AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, PrefixNodes, ReadTable, SegmentObjects,
+    Segments, StreamProducers, Streams, WatchPrefixes,
 };
 use crate::state::txn::Txn;
 use crate::version::Feature;
@@ -174,15 +175,16 @@ pub fn renew_tags(txn: &mut Txn<'_>, id: StreamId, tail: SeqNum, random: u128) -
 /// Registers a watch if necessary, and gives it an epoch that the lost history did not have.
 pub fn restart_watch(txn: &mut Txn<'_>, id: StreamId, random: u128) -> Result<(), StoreError> {
     let record = stream(txn, id)?;
-    watch::update_registry(txn, &record)?;
+    watch::update_registry(txn, &record, 0)?;
     outbox::advance_epoch(txn, id, random as u64 | 1, 0)
 }
 
 /// [`restart_watch`] for all registered watches.
 pub fn restart_watches(txn: &mut Txn<'_>, random: impl Fn() -> u128) -> Result<(), StoreError> {
-    let rows = txn.rows::<WatchPrefixes>(WatchPrefixes::PREFIX, None, usize::MAX)?;
-    rows.into_iter()
-        .flat_map(|(_, watches)| watches)
+    let legacy = txn.rows::<WatchPrefixes>(WatchPrefixes::PREFIX, None, usize::MAX)?;
+    let nodes = txn.rows::<PrefixNodes>(&PrefixNodes::prefix(WATCH_TREE), None, usize::MAX)?;
+    (legacy.into_iter().flat_map(|(_, watches)| watches))
+        .chain(nodes.into_iter().flat_map(|(_, node)| node.members))
         .try_for_each(|id| restart_watch(txn, id, random()))
 }
 

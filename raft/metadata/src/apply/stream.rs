@@ -255,7 +255,7 @@ pub fn mark(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64, index: u64
         log_index: index,
         channel_epoch,
     });
-    watch::update_registry(txn, &stream)?;
+    watch::update_registry(txn, &stream, index)?;
     durable::release_sources(txn, &mut stream)?;
     stream.counts_while_deleted = stream.forks > 0 && txn.version()?.has(Feature::CountedForkSources);
     write(txn, &stream);

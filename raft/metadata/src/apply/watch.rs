@@ -2,22 +2,17 @@
 
 use millrace_api::config::{StreamConfig, TimestampingMode};
 use millrace_api::durable::{ContentType, Tags};
-use millrace_api::id::BasinId;
 
-use super::{Outcome, basin, outbox, quotas, stream};
+use super::{Outcome, basin, legacy_watches, outbox, quotas, stream};
 use crate::command::{CreateMode, CreateStream, CreateWatch, Outcome as Did, Response};
 use crate::error::StoreError;
-use crate::query::View;
-use crate::record::watch::{PrefixLength, Watch};
+use crate::record::tenant::Pool;
+use crate::record::watch::{Watch, watch_tree};
 use crate::record::{DurableSettings, StreamRecord};
 use crate::refused::Refused;
-use crate::state::table::{ReadTable, Streams, Table, WatchPrefixLengths, WatchPrefixes};
+use crate::state::prefix_tree;
+use crate::state::table::{PrefixNodes, ReadTable, WatchRevisions};
 use crate::state::txn::Txn;
-
-/// Most watches of one kind, scoped or not, that cover one name.
-const OVERLAP_MAX: usize = 8;
-/// Most prefixes within that of a new watch. Its creation reads them all.
-const INNER_PREFIXES_MAX: usize = 10_000;
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Response> {
     c.watch.spec.validate().map_err(Refused::Invalid)?;
@@ -38,14 +33,12 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
     }
     // An importing basin accepts watches, so that a copy has them before its clients arrive.
     let mut watch = c.watch.clone();
-    // A copy also creates the watches of tenants with an operator's token.
-    watch.is_scoped = watch.is_scoped || overlap(txn, basin.id, &watch)? >= OVERLAP_MAX;
-    if watch.is_scoped && overlap(txn, basin.id, &watch)? >= OVERLAP_MAX {
-        let why = format!(
-            "too many watches cover the same stream names (the limit is {OVERLAP_MAX}, or twice that with a token \
-             for the whole basin); read an existing watch, or delete one"
-        );
-        return Err(Refused::LimitReached(why).into());
+    match watch.creator {
+        Some(creator) => {
+            must_have_place(txn, creator.pools(basin.id), &watch)?;
+            watch.is_without_deletions = true;
+        }
+        None => legacy_watches::admit(txn, basin.id, &mut watch)?,
     }
     let settings = DurableSettings {
         content_type: ContentType::new("application/json").expect("it is a media type"),
@@ -70,7 +63,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
     if let Some(most) = c.most {
         quotas::streams_must_be_within(txn, basin.id, most)?;
     }
-    update_registry(txn, &record)?;
+    update_registry(txn, &record, index)?;
     outbox::announce_epoch(txn, record.id, index)?;
     stream::answer(Did::Created, record)
 }
@@ -94,68 +87,41 @@ pub fn checked_config(requested: StreamConfig) -> Outcome<StreamConfig> {
     Err(Refused::Invalid(why.into()).into())
 }
 
-/// The most watches of its kind that cover any one name within the prefix of a new watch.
-fn overlap(txn: &Txn<'_>, basin: BasinId, new: &Watch) -> Outcome<usize> {
-    let mut outer = 0;
-    for id in View::new(txn).watches_of(basin, &new.spec.prefix)? {
-        let watch = txn.row::<Streams>(&id)?.and_then(|it| it.watch);
-        outer += usize::from(watch.is_some_and(|it| it.is_scoped == new.is_scoped));
+fn must_have_place(txn: &Txn<'_>, pools: Vec<Pool>, watch: &Watch) -> Outcome<()> {
+    for Pool { tree, most, owners } in pools {
+        if prefix_tree::Reader::new(txn).overlap(tree, watch.indexed_prefix())? >= most {
+            let why = format!(
+                "too many watches cover the same stream names: the limit is {most} watches of {owners}; read an \
+                 existing watch, or delete one"
+            );
+            return Err(Refused::LimitReached(why).into());
+        }
     }
-    let key = WatchPrefixes::key(&(basin, new.is_scoped, new.indexed_prefix().to_vec()));
-    let inner = txn.rows::<WatchPrefixes>(&key, Some(&key), INNER_PREFIXES_MAX + 1)?;
-    if inner.len() > INNER_PREFIXES_MAX {
-        let why = format!(
-            "a new watch can contain at most {INNER_PREFIXES_MAX} other watched prefixes; use a longer prefix"
-        );
-        return Err(Refused::LimitReached(why).into());
-    }
-    // In key order, a prefix comes right before those that it contains.
-    let (mut most, mut enclosing) = (outer, Vec::<(Vec<u8>, usize)>::new());
-    for ((_, _, prefix), watches) in inner {
-        enclosing.retain(|(other, _)| prefix.starts_with(other));
-        let depth = enclosing.last().map_or(outer, |(_, depth)| *depth) + watches.len();
-        most = most.max(depth);
-        enclosing.push((prefix, depth));
-    }
-    Ok(most)
+    Ok(())
 }
 
 /// Registers a watch under its prefix, or removes a deleted one. Idempotent, and does nothing for other streams.
-pub fn update_registry(txn: &mut Txn<'_>, record: &StreamRecord) -> Result<(), StoreError> {
+pub fn update_registry(txn: &mut Txn<'_>, record: &StreamRecord, index: u64) -> Result<(), StoreError> {
     let Some(watch) = record.watch.as_deref() else {
         return Ok(());
     };
-    let key = (record.basin, watch.is_scoped, watch.indexed_prefix().to_vec());
-    let mut watches = txn.row::<WatchPrefixes>(&key)?.unwrap_or_default();
-    let before = watches.len() as i64;
-    watches.retain(|id| *id != record.id);
-    watches.extend(record.deletion.is_none().then_some(record.id));
-    let change = watches.len() as i64 - before;
-    write_list::<WatchPrefixes, _>(txn, &key, watches);
-
-    let mut lengths = txn.row::<WatchPrefixLengths>(&record.basin)?.unwrap_or_default();
-    let (is_scoped, len) = (watch.is_scoped, watch.indexed_prefix().len() as u32);
-    let found = lengths
-        .iter()
-        .position(|it| (it.is_scoped, it.len) == (is_scoped, len));
-    let watches = found
-        .map_or(0, |at| lengths.remove(at).watches)
-        .saturating_add_signed(change);
-    lengths.extend((watches > 0).then_some(PrefixLength {
-        is_scoped,
-        len,
-        watches,
-    }));
-    write_list::<WatchPrefixLengths, _>(txn, &record.basin, lengths);
+    let change = match watch.creator {
+        Some(creator) => {
+            let (all, prefix) = (watch_tree(record.basin), watch.indexed_prefix());
+            let is_live = record.deletion.is_none();
+            for pool in creator.pools(record.basin) {
+                prefix_tree::set(txn, pool.tree, prefix, record.id, is_live)?;
+            }
+            let has_changed = prefix_tree::set(txn, all, prefix, record.id, is_live)?;
+            match txn.row::<PrefixNodes>(&(all, Vec::new()))? {
+                Some(_) => txn.write::<WatchRevisions>(&record.basin, &index),
+                None => txn.remove::<WatchRevisions>(&record.basin),
+            }
+            i64::from(has_changed) * if is_live { 1 } else { -1 }
+        }
+        None => legacy_watches::update(txn, record, watch)?,
+    };
     outbox::edit_totals(txn, |totals| {
         totals.watches = totals.watches.saturating_add_signed(change);
     })
-}
-
-fn write_list<T: Table<Row = Vec<I>>, I>(txn: &mut Txn<'_>, key: &T::Key, list: Vec<I>) {
-    if list.is_empty() {
-        txn.remove::<T>(key);
-    } else {
-        txn.write::<T>(key, &list);
-    }
 }

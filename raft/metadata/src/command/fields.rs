@@ -4,8 +4,9 @@ use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
 use super::{
-    BeginImport, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, DeactivateStream,
-    DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream, RecordUsage, SetUptime,
+    BeginImport, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, CreateWatch,
+    DeactivateStream, DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream,
+    RecordUsage, SetUptime,
 };
 use crate::version::{Feature, Version};
 
@@ -104,6 +105,16 @@ impl SetUptime {
         needed_if(
             Feature::ClassUptime,
             by_class.iter().any(|it| !it.periods.is_empty()),
+        )
+    }
+}
+
+impl CreateWatch {
+    pub fn fields_need(&self) -> Version {
+        let watch = &self.watch;
+        needed_if(
+            Feature::WatchTenants,
+            watch.creator.is_some() || watch.is_without_deletions,
         )
     }
 }

@@ -241,8 +241,9 @@ commands! {
     DeleteDueStreams in BatchedEndings => StreamsMarked, Response::StreamsMarked(reply) => reply;
     CloseStreamlets in BatchedEndings => (), Response::Done => ();
     MarkSorted in RecordedSorting => (), Response::Done => ();
-    CreateWatch in Watches => StreamProvisioned, Response::Stream(reply) => *reply;
+    CreateWatch in Watches and CreateWatch::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetEvents in Watches => (), Response::Done => ();
+    ForgetOutboxPages in WatchTenants => (), Response::Done => ();
     SetAccount in Locations => (), Response::Done => ();
     ChangeRoster in Locations => (), Response::Done => ();
     MirrorAccount in Locations => (), Response::Done => ();

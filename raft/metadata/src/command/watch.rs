@@ -26,3 +26,11 @@ pub struct ForgetEvents {
     /// The epoch that is announced. A newer one remains to be announced.
     pub epoch: u64,
 }
+
+/// [`ForgetEvents`] for at most [`BULK_STREAMS_MAX`](super::BULK_STREAMS_MAX) watches in each list.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ForgetOutboxPages {
+    pub written: Vec<ForgetEvents>,
+    /// Their events were not written, so each watch gets a new epoch unless it has got one meanwhile.
+    pub dropped: Vec<ForgetEvents>,
+}

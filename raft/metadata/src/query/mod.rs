@@ -29,7 +29,7 @@ pub use self::chain::{ChainLink, ManifestNames};
 pub use self::index_check::{IndexCheck, IndexVerdict};
 pub use self::inventory::LiveObjects;
 pub use self::segments::{DeadObjectCursor, DeadObjectRecord};
-pub use self::watch::OutboxPage;
+pub use self::watch::{OutboxPage, WatchFinder};
 pub use crate::record::index::{Due, IndexPhase, IndexProgress, TrimmedSegment};
 pub use crate::record::segment::{
     IndexRow, ManifestNamesRow, ManifestRecord, PackedSegment, SegmentObjectRecord, SegmentRecord, SegmentRow,

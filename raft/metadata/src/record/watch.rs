@@ -2,25 +2,40 @@
 
 use millrace_api::config::{RetentionPolicy, StreamConfig, TimestampingMode};
 use millrace_api::durable::{Offset, Tags};
+use millrace_api::id::{BasinId, StreamId};
 use millrace_api::json::{WatchSpec, WatchedStream};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
 
 use super::StreamRecord;
+use super::prefix_tree::Tree;
+use super::tenant::{Creator, Shares};
 
-/// Bounds the lookups for one name, which takes one for each length in use.
+/// Bounds the rows that the lookup of one name reads.
 const INDEXED_PREFIX_MAX: usize = 128;
+/// The number of the prefix tree with all watches of a basin. [`Creator::pools`] uses the others.
+pub const WATCH_TREE: u64 = 0;
+/// An event in JSON without its name, and the overhead of its record.
+const ENCODED_EVENT_BYTES: usize = 192;
 
-/// Only the epoch ever changes.
+pub fn watch_tree(basin: BasinId) -> Tree {
+    let number = WATCH_TREE;
+    Tree { number, basin }
+}
+
+/// Only `epoch` and `is_without_deletions` ever change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watch {
     /// Includes the automatic prefix of the creator's token.
     pub spec: WatchSpec,
-    /// It counts toward the limit for tokens that see only part of the basin. The others have a second limit, so that
-    /// a tenant cannot keep an operator from creating a watch.
+    /// `None` if it was created below cluster version 6.
+    pub creator: Option<Creator>,
+    /// Without a creator: it counts toward the limit for tokens that see only part of the basin.
     pub is_scoped: bool,
     /// Starts at a random value, and changes whenever events may have been lost.
     pub epoch: u64,
+    /// No deletion has been reported in this epoch, so an import cannot bring back a stream that counts as deleted.
+    pub is_without_deletions: bool,
     /// For tests: a lower limit on the outbox.
     pub outbox_bytes: Option<u64>,
     /// For tests: no prompt events, which would hide a mistake in the outbox.
@@ -42,6 +57,22 @@ impl Watch {
     /// Events are queued for all names that start with this, and [`Self::show`] checks the rest of a long prefix.
     pub fn indexed_prefix(&self) -> &[u8] {
         &self.spec.prefix.as_bytes()[..self.spec.prefix.len().min(INDEXED_PREFIX_MAX)]
+    }
+
+    /// The length of its creator's stream prefix, or a lower bound if that is not recorded.
+    pub fn scope_len(&self) -> usize {
+        match self.creator {
+            Some(creator) => creator.scope_len as usize,
+            None => self.spec.strip_prefix.len().max(self.is_scoped.into()),
+        }
+    }
+
+    pub fn shares(&self, basin: BasinId) -> Shares {
+        let unknown = Creator {
+            scope_len: self.scope_len() as u32,
+            ..Creator::default()
+        };
+        self.creator.unwrap_or(unknown).shares(basin, &self.spec.prefix)
     }
 
     pub fn epoch_text(&self) -> String {
@@ -87,6 +118,33 @@ impl Event {
     /// Its size for the limits on outboxes.
     pub fn bytes(&self) -> u64 {
         32 + self.name.len() as u64
+    }
+
+    /// An upper bound on the size of its record. JSON takes up to six bytes for a control character.
+    pub fn encoded_bytes(&self) -> usize {
+        let escaped = self.name.bytes().filter(|it| matches!(it, ..0x20 | b'"' | b'\\'));
+        ENCODED_EVENT_BYTES + self.name.len() + 5 * escaped.count()
+    }
+}
+
+/// A part of an outbox.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct OutboxRow {
+    pub events: Vec<Event>,
+    /// Streams whose events are made from their rows when they are written, so that long names take no space here. The
+    /// row of a deleted stream may be gone by then, so a deletion is always in `events`.
+    pub streams: Vec<StreamId>,
+}
+
+impl OutboxRow {
+    /// Its size for the limits on outboxes.
+    pub fn bytes(&self) -> u64 {
+        self.events.iter().map(Event::bytes).sum::<u64>() + 24 * self.streams.len() as u64
+    }
+
+    /// A lower bound on the size of its records.
+    pub(crate) fn encoded_bytes_min(&self) -> usize {
+        ENCODED_EVENT_BYTES * (self.events.len() + self.streams.len())
     }
 }
 
@@ -186,7 +244,7 @@ pub struct OutboxPosition {
 }
 
 /// Exists only while there is something to append to the watch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outbox {
     /// All its rows follow this position, so that a scan passes no deleted ones.
     pub after: OutboxPosition,
@@ -197,4 +255,7 @@ pub struct Outbox {
     pub has_overflowed: bool,
     /// The log index of the new epoch. Earlier rows are not appended, because the events that correct them may be lost.
     pub valid_from: u64,
+    /// The [`Shares`] that `bytes` counts toward, kept here because the watch may be purged first. Empty until it gets
+    /// its first events at cluster version 6.
+    pub shares: Vec<u64>,
 }

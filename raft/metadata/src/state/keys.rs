@@ -40,6 +40,9 @@
 /// | | `watch/p`, basin id u128, is scoped u8, prefix | `WatchPrefix`: the watches with this prefix |
 /// | | `watch/o`, stream id u128 | `Outbox` |
 /// | | `watch/r`, stream id u128, log index u64, part u32 | `OutboxRow` |
+/// | | `watch/s`, share u64 | `OutboxShare` |
+/// | | `watch/v`, basin id u128 | `WatchRevision` |
+/// | | `watch/n`, tree u64, basin id u128, prefix | `PrefixNode` |
 /// | `zones` | zone u32 | `Zone` |
 /// | `nodes` | node u64 | `Node` |
 /// | `channels` | channel u32 | `Channel` |

@@ -10,6 +10,7 @@ pub mod keys;
 pub mod kv;
 pub mod memo;
 pub mod memory;
+pub mod prefix_tree;
 pub(crate) mod producers;
 pub(crate) mod summary;
 pub mod table;

@@ -11,9 +11,10 @@ use crate::error::StoreError;
 use crate::pb;
 use crate::record::account::{Account, AccountChange, DirectoryEntry, LocalRevocation, Unreported};
 use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
+use crate::record::prefix_tree::{PrefixNode, Tree};
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
 use crate::record::usage::{Holder, Readings, ReportsRow, UsageRow};
-use crate::record::watch::{Event, Outbox, OutboxPosition, PrefixLength, WatchTotals};
+use crate::record::watch::{Outbox, OutboxPosition, OutboxRow, PrefixLength, WatchTotals};
 use crate::record::*;
 pub use crate::record::{SecretKey, secret_key};
 use crate::state::keys::{Family, key_after, prefix_end};
@@ -644,6 +645,20 @@ impl Outboxes {
 impl OutboxRows {
     pub const PREFIX: &[u8] = b"watch/r";
 }
+impl OutboxShares {
+    pub const PREFIX: &[u8] = b"watch/s";
+}
+impl WatchRevisions {
+    pub const PREFIX: &[u8] = b"watch/v";
+}
+impl PrefixNodes {
+    pub const PREFIX: &[u8] = b"watch/n";
+
+    /// The start of the keys of the trees with this number, in all basins.
+    pub fn prefix(number: u64) -> Vec<u8> {
+        [Self::PREFIX, &number.to_be_bytes()].concat()
+    }
+}
 
 table! {
     /// Has a row in clusters that have had a watch.
@@ -658,7 +673,7 @@ table! {
     row pb::WatchPrefixLengths;
 }
 table! {
-    /// The watches that are not deleted, by basin, whether they are scoped, and prefix.
+    /// The watches without a creator that are not deleted, by basin, whether they are scoped, and prefix.
     WatchPrefixes in System: (BasinId, bool, Vec<u8>) => Vec<StreamId>;
     key (basin, is_scoped, prefix) => [Self::PREFIX, &basin.to_bytes(), &[u8::from(*is_scoped)], prefix].concat(),
         bytes => {
@@ -674,7 +689,7 @@ table! {
     row pb::Outbox;
 }
 table! {
-    OutboxRows in System: (StreamId, OutboxPosition) => Vec<Event>;
+    OutboxRows in System: (StreamId, OutboxPosition) => OutboxRow;
     key (watch, at) => [Self::PREFIX, &watch.to_bytes(), &at.index.to_be_bytes(), &at.part.to_be_bytes()].concat(),
         bytes => {
             let key = behind(Self::PREFIX, bytes)?;
@@ -682,6 +697,30 @@ table! {
             Ok((StreamId::from_bytes(number(key, 0)?), OutboxPosition { index, part }))
         };
     row pb::OutboxRow;
+}
+table! {
+    /// The bytes in the outboxes that count toward a share. There is no row for 0.
+    OutboxShares in System: u64 => u64;
+    key share => [Self::PREFIX, &share.to_be_bytes()].concat(),
+        bytes => Ok(u64::from_be_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::OutboxShare;
+}
+table! {
+    /// The log index at which a basin's watches last changed. There is no row once its tree of watches is empty.
+    WatchRevisions in System: BasinId => u64;
+    key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
+        bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::WatchRevision;
+}
+table! {
+    PrefixNodes in System: (Tree, Vec<u8>) => PrefixNode;
+    key (tree, prefix) => [&Self::prefix(tree.number)[..], &tree.basin.to_bytes(), prefix].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            let basin = BasinId::from_bytes(number(key, 8)?);
+            Ok((Tree { number: u64::from_be_bytes(number(key, 0)?), basin }, key[24..].to_vec()))
+        };
+    row pb::PrefixNode;
 }
 
 /// What the keys of all rows of an [account] begin with.

@@ -27,4 +27,5 @@ mod streams;
 mod tokens;
 mod usage;
 mod watch;
+mod watch_tenants;
 mod workers;

@@ -1,4 +1,4 @@
-//! Watches and their outboxes.
+//! Watches and their outboxes, as they are from cluster version 5. `watch_tenants` has what version 6 changes.
 
 use millrace_api::config::{Patch, RetentionPolicy, TimestampingMode};
 use millrace_api::id::StreamId;
@@ -12,12 +12,12 @@ use crate::state::txn::Txn;
 use crate::testing::durable;
 use crate::testing::harness::*;
 use crate::testing::watch::{check, create};
-use crate::version::VERSION_MAX;
+use crate::version::Version;
 
 /// Streams `s1` and `s2` are active, and watch 100 of the prefix `s` has an empty outbox.
 fn watched(outbox_bytes: Option<u64>) -> Model {
     let mut model = Model::with_active(&[1, 2]);
-    model.ok(SetVersion { version: VERSION_MAX });
+    model.ok(SetVersion { version: Version(5) });
     let mut command = create(100, "s");
     command.watch.outbox_bytes = outbox_bytes;
     model.ok(command);
@@ -25,11 +25,11 @@ fn watched(outbox_bytes: Option<u64>) -> Model {
     model
 }
 
-fn page(model: &Model, limit: usize) -> Option<OutboxPage> {
-    model.view().outbox_page(StreamId(100), limit).unwrap()
+fn page(model: &Model, bytes_max: usize) -> Option<OutboxPage> {
+    model.view().outbox_page(StreamId(100), bytes_max).unwrap()
 }
 
-fn drain(model: &mut Model) -> Vec<String> {
+pub(super) fn drain(model: &mut Model) -> Vec<String> {
     let mut lines = Vec::new();
     while let Some(page) = page(model, 1) {
         lines.extend(
@@ -48,7 +48,7 @@ fn drain(model: &mut Model) -> Vec<String> {
     lines
 }
 
-fn edit(model: &mut Model, edit: impl FnOnce(&mut Txn<'_>)) {
+pub(super) fn edit(model: &mut Model, edit: impl FnOnce(&mut Txn<'_>)) {
     let mut txn = Txn::new(&model.state);
     edit(&mut txn);
     let changes = txn.into_changes();
@@ -92,7 +92,7 @@ fn an_overflow_survives_a_proposal_to_forget_that_is_in_flight() {
     let mut model = watched(Some(40));
     model.ok(create_stream("s3", 3));
     model.ok(create_stream("s4", 4));
-    let in_flight = page(&model, 10).unwrap();
+    let in_flight = page(&model, usize::MAX).unwrap();
     assert!(in_flight.outbox.has_overflowed && in_flight.events.is_empty());
     model.ok(create_stream("s5", 5));
     model.ok(in_flight.forget.clone());
@@ -224,7 +224,7 @@ fn a_long_prefix_shows_only_its_own_streams() {
     let watch = model.ok(create(100, &format!("{start}a"))).stream.watch.unwrap();
     model.ok(create_stream(&format!("{start}a1"), 1));
     model.ok(create_stream(&format!("{start}b1"), 2));
-    let events = page(&model, 10).unwrap().events;
+    let events = page(&model, usize::MAX).unwrap().events;
     let shown = events
         .iter()
         .filter_map(|it| watch.show(it))

@@ -178,6 +178,17 @@ impl Limited {
             .map_err(|exceeded| self.too_much(exceeded))
     }
 
+    /// Takes bytes that are about to be read, once the rates allow it. Refuses if that is not before `patience` is over.
+    pub async fn read_within(&self, bytes: usize, patience: Duration) -> Result<(), ServiceError> {
+        self.retry(patience, Duration::MAX, || self.ask_and_take(&reads(bytes)))
+            .await
+    }
+
+    /// Takes bytes that have been read.
+    pub fn has_read(&self, bytes: usize) {
+        self.take(&reads(bytes));
+    }
+
     /// Begins a session, if there are not too many.
     pub(super) fn session(self) -> Result<LimitedSession, ServiceError> {
         let charging = self.0.limits.charging.lock();

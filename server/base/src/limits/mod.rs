@@ -267,6 +267,15 @@ impl Limits {
         self.0.as_ref()?.rules.lock().of(Kind::Basin, basin).streams
     }
 
+    /// The `append-bytes` limits of the basin and of the stream.
+    pub fn append_rates(&self, basin: &BasinName, stream: &StreamName) -> [Option<u64>; 2] {
+        let names = [
+            Name::Basin(basin.clone()),
+            Name::Stream(basin.clone(), stream.clone()),
+        ];
+        names.map(|name| Some(name.limit(&self.in_use()?.rules.lock()).append_bytes?.0))
+    }
+
     /// What this node's clients ask for, by the numbers of the names.
     pub fn demands(&self) -> Vec<(u64, Demand)> {
         let Some(shared) = &self.0 else { return Vec::new() };

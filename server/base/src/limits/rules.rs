@@ -8,7 +8,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 /// The ID of the root token.
-pub(super) const ROOT: &str = "root";
+pub const ROOT: &str = "root";
 
 /// What one name may use; as much as there is where it says nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]

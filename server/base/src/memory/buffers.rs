@@ -15,6 +15,9 @@ pub struct Buffers {
     pub transfer_bytes: u64,
     /// Objects that a backup copies at a time, in MiB. A larger object is copied alone.
     pub backup_mib: u32,
+    /// Prompt events of watches that wait, and as many bytes for those being written on each path. One tenant gets at most
+    /// half of each.
+    pub event_bytes: u64,
 }
 
 impl Default for Buffers {
@@ -26,6 +29,7 @@ impl Default for Buffers {
             transfer_bytes: 128 * MIB,
             // Two of the largest objects that a flush writes.
             backup_mib: 136,
+            event_bytes: 16 * MIB,
         }
     }
 }

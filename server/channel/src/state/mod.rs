@@ -93,8 +93,6 @@ const EVICTED_AT_ONCE_MAX: usize = 4096;
 /// bytes.
 type ReadKey = (Seek, SeqNum, usize, usize);
 
-type Removed = (StreamId, Box<Streamlet>);
-
 /// Bounds of a channel.
 #[derive(Debug, Clone)]
 pub struct ChannelLimits {
@@ -133,7 +131,6 @@ pub struct ChannelState {
     appended: Appended,
     /// Changes that watches have yet to learn of.
     acknowledged: Vec<StreamId>,
-    deleted: Vec<Removed>,
     /// Nobody knows yet whether a stream has left. A flush would name it, though it may be elsewhere.
     is_leaving: bool,
     undecided: FxHashMap<StreamId, Undecided>,
@@ -168,7 +165,6 @@ impl ChannelState {
             effects: Vec::new(),
             appended: Appended::default(),
             acknowledged: Vec::new(),
-            deleted: Vec::new(),
             is_leaving: false,
             undecided: FxHashMap::default(),
         }
@@ -239,14 +235,10 @@ impl ChannelState {
         self.effects.drain(..)
     }
 
-    /// The streams with a new acknowledgement, those that were deleted, and all that are open.
-    pub(crate) fn take_changed(&mut self) -> (Drain<'_, StreamId>, Drain<'_, Removed>, &mut Streamlets) {
+    /// The streams with a new acknowledgement, and all that are open.
+    pub(crate) fn take_changed(&mut self) -> (Drain<'_, StreamId>, &mut Streamlets) {
         self.acknowledged.dedup();
-        (
-            self.acknowledged.drain(..),
-            self.deleted.drain(..),
-            &mut self.streams,
-        )
+        (self.acknowledged.drain(..), &mut self.streams)
     }
 
     /// What is to be counted.
@@ -678,7 +670,6 @@ impl ChannelState {
                 stream,
                 streamlet: streamlet.id,
             });
-            self.deleted.push((stream, streamlet));
         }
     }
 

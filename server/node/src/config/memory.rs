@@ -249,6 +249,7 @@ fn buffers(limit: MemoryLimit) -> Buffers {
         chunk_bytes: fit(8, default.chunk_bytes),
         transfer_bytes: fit(16, default.transfer_bytes),
         backup_mib: (fit(16, u64::from(default.backup_mib) * MIB) / MIB) as u32,
+        event_bytes: limit.share(4).max(2 * MIB).min(default.event_bytes),
     }
 }
 
@@ -272,6 +273,8 @@ fn planned(config: &NodeConfig) -> u64 {
             config.recent_bytes,
             // For chunks and for segments.
             2 * config.read_ahead_bytes,
+            // Half of each of three budgets.
+            3 * config.memory.buffers.event_bytes as usize / 2,
             millrace_raft::store::total_memory(config.memory.database_bytes()),
         ]);
         unflushed = FLUSHES_HELD * config.flush.bytes * channels_expected(config);

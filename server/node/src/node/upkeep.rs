@@ -76,7 +76,10 @@ impl Components<'_> {
         self.runner.spawn(tasks, metered.indexing);
         self.back_up(backups, tasks);
         let (publisher, stop) = (
-            Publisher::new(self.frontend.clone()),
+            Publisher::new(
+                self.frontend.clone(),
+                self.context.config.memory.buffers.event_bytes as usize,
+            ),
             self.context.stop.tasks.clone(),
         );
         tasks.spawn(async move {

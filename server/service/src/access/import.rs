@@ -184,6 +184,10 @@ impl Access {
             self.may(Operation::Fence, Some(basin), Some(stream), None)?;
         }
         self.limit_deletions(basin, stream, &mut request)?;
+        if let Some(durable) = &mut request.durable {
+            self.protect_wider_watches(basin, (stream, id), &mut durable.tags)
+                .await?;
+        }
         let step = self
             .frontend
             .end_import(&self.ctx, ImportOf { basin, stream, id }, request);

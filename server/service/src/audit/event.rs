@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use millrace_api::access::{Expiry, Operation, Scope};
-use millrace_api::json::Rfc3339;
+use millrace_api::json::{Rfc3339, WatchSpec};
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::Outcome;
@@ -80,6 +80,10 @@ pub enum Detail {
     /// A change of the metadata that may have been applied.
     UnknownOutcome {
         command: &'static str,
+    },
+    /// Of a new watch, whose readers learn the names with this prefix.
+    Watch {
+        watch: WatchSpec,
     },
     /// Of an operator's command.
     Command {

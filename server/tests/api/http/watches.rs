@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::http::access_tokens::{issue, node, operator_of, with};
+use crate::http::audit;
 use crate::http::support::{Api, Reply, TestNode};
 
 async fn create(api: &Api, name: &str, watch: Value) -> Reply {
@@ -220,4 +221,124 @@ async fn a_tenant_watches_only_its_own_streams_under_its_own_names() {
             "{query}"
         );
     }
+}
+
+/// A token for the streams with this prefix, which can issue others.
+async fn scoped(issuer: &Api, prefix: &str) -> Api {
+    let ops = [
+        "create-stream",
+        "delete-stream",
+        "list-streams",
+        "check-tail",
+        "read",
+        "append",
+        "issue-access-token",
+    ];
+    let all = json!({"prefix": ""});
+    let scope = json!({"basins": all, "streams": {"prefix": prefix}, "access_tokens": all, "ops": ops});
+    with(
+        issuer,
+        &issue(issuer, json!({"id": prefix, "scope": scope})).await,
+    )
+}
+
+async fn position(api: &Api, watch: &str) -> (Value, Value) {
+    let page = api
+        .get(&format!("/streams/{watch}/watched?limit=1"))
+        .await
+        .expect(200)
+        .json();
+    (page["epoch"].clone(), page["next_seq_num"].clone())
+}
+
+#[tokio::test]
+async fn a_user_takes_no_place_of_its_backend_with_any_number_of_tokens_and_the_audit_has_the_prefix() {
+    let node = audit::audited();
+    let api = operator_of(&node).await;
+    let (backend, user) = (scoped(&api, "u").await, scoped(&api, "u-").await);
+    let mut tokens = vec![("u-".to_owned(), user.clone())];
+    for len in 1..5 {
+        let prefix = format!("u-{}", "x".repeat(len));
+        tokens.insert(0, (prefix.clone(), scoped(&user, &prefix).await));
+    }
+    tokens.push(("u".to_owned(), backend));
+    let mut created = Vec::new();
+    for (prefix, token) in &tokens {
+        let mut count = 0;
+        while create(token, &format!("{prefix}w{count}"), json!({"prefix": prefix}))
+            .await
+            .status
+            == 201
+        {
+            count += 1;
+        }
+        created.push(count);
+    }
+    assert_eq!(created, [8, 8, 8, 0, 8, 8]);
+
+    let event = audit::event(&api, "create-stream", "done").await;
+    assert_eq!(event["watch"], json!({"prefix": "u-xxxx"}));
+    create(&user, "u-w", json!({"prefix": "v"})).await.expect(403);
+    let event = audit::event(&api, "create-stream", "permission_denied").await;
+    assert_eq!(event["watch"], json!({"prefix": "v"}));
+}
+
+#[tokio::test]
+async fn a_tenant_cannot_change_the_epoch_of_a_wider_watch_by_an_import() {
+    let node = node(|_| {});
+    let api = operator_of(&node).await;
+    let user = scoped(&api, "u-").await;
+    create(&api, "all", json!({"prefix": "u-"})).await.expect(201);
+    create(&user, "u-own", json!({"prefix": "u-"})).await.expect(201);
+    let epochs = async || [position(&api, "all").await.0, position(&api, "u-own").await.0];
+    let first = epochs().await;
+    let import = async |api: &Api, name: &str| {
+        let (path, zero) = (
+            format!("/streams/{name}/import"),
+            json!({"seq_num": 0, "timestamp": 0}),
+        );
+        let begun = api
+            .put(&path, json!({"origin": "x", "start": zero}))
+            .await
+            .expect(201)
+            .json();
+        let durable = json!({"content_type": "text/plain", "tags": {"own": 0xabc, "inherited": []}});
+        let end = api.request(Method::POST, &format!("{path}/end"));
+        let end = end.header("millrace-import", begun["import"]["id"].as_str().unwrap());
+        Reply::of(end.json(&json!({"tail": zero, "fencing_token": "", "durable": durable})))
+            .await
+            .expect(200);
+    };
+
+    import(&api, "u-1").await;
+    event(&api, "all", json!({"stream": "u-1", "tag": "abc"})).await;
+    api.delete("/streams/u-1").await.expect(202);
+    import(&user, "u-2").await;
+    assert_ne!(event(&api, "all", json!({"stream": "u-2"})).await["tag"], "abc");
+    assert_eq!(epochs().await, first);
+    user.append("/streams/u-2/records", &["x"]).await;
+    let offset = event(&api, "all", json!({"stream": "u-2", "tail": 1})).await["offset"].clone();
+    assert_eq!(offset, "0000000000000001_0000000002748000");
+
+    import(&api, "u-3").await;
+    let last = epochs().await;
+    assert!(last[0] != first[0] && last[1] != first[1]);
+}
+
+#[tokio::test]
+async fn a_basin_at_its_storage_limit_stores_no_events_and_announces_the_loss_when_it_has_room() {
+    let (node, limits) = crate::http::limits::node("[basins.'*']\nstorage = '0B'");
+    let api = Api::on(&node).await;
+    create(&api, "w", json!({"prefix": "s"})).await.expect(201);
+    let first = position(&api, "w").await;
+    api.put("/streams/s1", json!({})).await.expect(201);
+    eventually("the event is dropped", async || {
+        position(&api, "w").await.0 != first.0
+    })
+    .await;
+    let (epoch, tail) = position(&api, "w").await;
+    assert_eq!(tail, 0);
+
+    std::fs::write(limits.path(), "").unwrap();
+    assert_eq!(event(&api, "w", json!({})).await, json!({"epoch": epoch}));
 }

@@ -269,6 +269,7 @@ async fn watches_delay_no_deletion_and_then_catch_up_or_change_their_epoch() {
             RequestContext::internal(),
             Watch {
                 outbox_bytes,
+                creator: Some(Default::default()),
                 ..Watch::default()
             },
         );

@@ -25,6 +25,7 @@ mod store_outage;
 mod task_failures;
 mod usage;
 mod waiting;
+mod watches;
 mod writers;
 mod zone_segments;
 mod zones;

@@ -31,6 +31,7 @@ impl Limit {
     fn applies(self, row: &Row, transport: Transport) -> bool {
         match self {
             AppendBytes => row.appended().is_some(),
+            ReadBytes if row.has(Effect::ListsWatched) => true,
             // A session on an empty stream ends before it would wait.
             ReadBytes => row
                 .read()

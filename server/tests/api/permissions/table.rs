@@ -50,6 +50,8 @@ pub enum Effect {
     ExceedsStorage,
     /// So many metered bytes. A [`Setup::Stream`] then has one record.
     Reads(u64),
+    /// Counts against `read-bytes`, but is billed as a list.
+    ListsWatched,
     /// Counts as a session in every transport.
     Session,
     /// Waits for its rate in every transport, instead of being refused.
@@ -195,7 +197,7 @@ pub fn rows() -> Vec<Row> {
         changes("delete a stream", Stream, call(Call::DeleteStream), &[Op::DeleteStream], stream, &[Deletes]),
         changes("create a watch", Source, Request::Named(|api| Call::CreateWatch(api.stream.clone())), &[Op::CreateStream], stream,
             &[NewStream]).also(&[Op::ListStreams, Op::CheckTail]),
-        reads("list watched streams", Watch, call(Call::ListWatched), &[Op::Read], stream, &[]),
+        reads("list watched streams", Watch, call(Call::ListWatched), &[Op::Read], stream, &[ListsWatched]),
 
         changes("append", Stream, append(&[data()]), &[Op::Append], stream, &[Appends(9)]),
         changes("fence", Stream, append(&[fence("mine")]), &[Op::Append], stream, &[Appends(19)]).also(&[Op::Fence]),

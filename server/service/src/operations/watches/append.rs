@@ -18,8 +18,12 @@ use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use crate::operations::{Frontend, refusal_error};
 
 /// With `announces_epoch`, the first record has only the epoch.
-pub fn encode(watch: &Watch, announces_epoch: bool, events: &[Event]) -> Vec<AppendBatch> {
-    let states = events.iter().filter_map(|event| watch.show(event)).map(Some);
+pub fn encode<'a>(
+    watch: &Watch,
+    announces_epoch: bool,
+    events: impl IntoIterator<Item = &'a Event>,
+) -> Vec<AppendBatch> {
+    let states = events.into_iter().filter_map(|event| watch.show(event)).map(Some);
     let mut event = WatchEvent {
         epoch: watch.epoch_text(),
         state: None,

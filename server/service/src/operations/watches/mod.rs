@@ -1,7 +1,9 @@
 //! Watches: their creation, and the list with which a consumer starts. [`Publisher`] writes their events.
 
 mod append;
+mod job;
 mod publisher;
+mod schedule;
 mod stats;
 
 use std::time::Duration;
@@ -14,9 +16,11 @@ use millrace_api::json::{self, ListWatchedResponse, WatchSpec};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::command::{self, CreateMode, CreateWatch};
 use millrace_metadata::query::StreamRecord;
+use millrace_metadata::record::tenant::Creator;
 use millrace_metadata::record::watch::{Event, Watch};
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::Limited;
 use millrace_server_base::usage::counter::Counter;
 use tokio::time::{Instant, timeout_at};
 
@@ -29,12 +33,14 @@ use super::streams::stream_not_found;
 use super::summary::ask_view;
 use super::types::{CreateStream, ListRequest, Provisioned, StreamInfo};
 use super::{Frontend, Lookup, read_error};
-use crate::audit::Subject;
+use crate::audit::{Detail, Subject};
 use crate::context::RequestContext;
 
 /// How long a page waits for the owners of its streams, and how many requests to them it has in flight.
 const OWNERS_TIMEOUT: Duration = Duration::from_secs(2);
 const OWNER_REQUESTS_MAX: usize = 64;
+/// What a page costs of the `read-bytes` limits, and each of its streams beside its name.
+pub const LISTED_BYTES: usize = 128;
 
 impl Frontend {
     pub async fn watches_enabled(&self) -> Result<bool, ServiceError> {
@@ -74,6 +80,7 @@ impl Frontend {
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let watch = Watch {
             spec,
+            creator: Some(Creator::default()),
             ..Watch::default()
         };
         self.provision_watch(ctx, basin, name, config, CreateMode::Ensure, watch)
@@ -102,7 +109,11 @@ impl Frontend {
             Some(most) => self.stream_limit(basin, &name, most).await?.for_group(),
             None => None,
         };
+        let has_tenants = self.has_feature(Feature::WatchTenants).await?;
         let now_ms = self.clock.later_ms();
+        let subject = Subject::stream(basin, &name).with(Detail::Watch {
+            watch: watch.spec.clone(),
+        });
         let command = CreateWatch {
             create: command::CreateStream {
                 basin: basin.clone(),
@@ -115,11 +126,11 @@ impl Frontend {
             },
             watch: Watch {
                 epoch: self.env.random_u128() as u64,
+                creator: watch.creator.filter(|_| has_tenants),
                 ..watch
             },
             most,
         };
-        let subject = Subject::stream(basin, &name);
         let reply = self
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await;
@@ -128,13 +139,30 @@ impl Frontend {
         Ok(provisioned_stream(&reply))
     }
 
+    /// Whether a watch covers this stream whose creator had a shorter stream prefix than `scope_len`.
+    pub async fn has_wider_watch(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        scope_len: usize,
+    ) -> Result<bool, ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        let watches = self.meta.state().watches_of(self.basin(basin)?.id, name);
+        let watches = watches.map_err(|error| read_error(&error.into()))?;
+        Ok(watches.iter().any(|(_, watch)| watch.scope_len() < scope_len))
+    }
+
     /// A page of the streams that a watch reports, under the names in its events. Renews no TTL.
+    ///
+    /// Every stream that it looks at counts against `limited`, also one that it leaves out.
     pub async fn list_watched(
         &self,
         ctx: &RequestContext,
         basin: &BasinName,
         name: &StreamName,
         request: ListRequest,
+        limited: Option<&Limited>,
     ) -> Result<ListWatchedResponse, ServiceError> {
         // The tail comes first, so that the page includes every change that is reported only before it.
         let (resolved, view) = self.owner_and_view(Lookup::existing(ctx, basin, name)).await?;
@@ -169,6 +197,9 @@ impl Frontend {
             page_limit(request.limit),
         );
         let page = page.map_err(|error| read_error(&error.into()))?;
+        if let Some(limited) = limited {
+            limited.has_read(page.items.iter().map(|it| LISTED_BYTES + it.name.len()).sum());
+        }
         let last = page.items.last().filter(|_| page.has_more);
         response.next_start_after = last.map(|last| last.name[strip_prefix.len()..].to_owned());
         let deadline = Instant::now() + OWNERS_TIMEOUT;

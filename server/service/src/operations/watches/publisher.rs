@@ -1,81 +1,84 @@
 //! The task that writes events into watches: a node's prompt events and, on the metadata leader, the outboxes.
 //!
-//! Each watch has at most one job for each path, so one that cannot be written does not hold up the others. Two nodes
-//! may both act as leader for a moment, which only repeats events.
+//! Each watch has at most one job for each path, so one that cannot be written does not hold up the others. Those that
+//! have waited longest go first. Two nodes may both act as leader for a moment, which only repeats events.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use millrace_api::batch::AppendBatch;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
-use millrace_metadata::command::ForgetEvents;
-use millrace_metadata::error::StoreError;
-use millrace_metadata::query::StreamRecord;
+use millrace_metadata::command::{BULK_STREAMS_MAX, ForgetEvents, ForgetOutboxPages};
+use millrace_metadata::record::tenant::Shares;
+use millrace_metadata::record::watch::Outbox;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::append::encode;
-use crate::operations::{Frontend, change_error};
+use super::job::{self, Target};
+use super::schedule::{Path, Rates, Schedule, Ticket, Wait};
+use crate::operations::{Frontend, change_error, read_error};
 
 /// Events gather for this long between rounds, because an append costs much more than an event.
 const ROUND_INTERVAL: Duration = Duration::from_millis(40);
-/// Each page of an outbox takes a metadata entry, so a page that was not full is followed by a pause.
+/// Forgetting takes a metadata entry, so a page of an outbox that was not full is followed by a pause.
 const OUTBOX_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Between attempts to write into a watch at its storage limit.
+const FULL_PAUSE: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// For each path.
-const JOBS_MAX: usize = 1024;
-const EVENTS_PER_JOB: usize = 4000;
-/// With more bytes in flight, new jobs are small, and with four times as many there are none.
-const BUSY_BYTES: usize = 4 << 20;
-const EVENTS_PER_SMALL_JOB: usize = 16;
+const OUTBOXES_PER_ROUND: usize = 1024;
+/// An entry forgets pages up to this size in all, which bounds the rows that it removes.
+const FORGOTTEN_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Clone, Copy)]
-pub(super) enum Path {
-    Prompt,
-    Outbox,
+/// A page of an outbox that is no longer needed.
+struct Forget {
+    command: ForgetEvents,
+    is_dropped: bool,
 }
 
-struct Job {
-    watch: StreamId,
-    path: Path,
-    batches: Vec<AppendBatch>,
-    forget: Option<ForgetEvents>,
-    pause: Duration,
-}
-
-struct Finished {
-    watch: StreamId,
-    path: Path,
-    bytes: usize,
-    result: Result<(), ServiceError>,
+/// The steps of a job, in order. Only a page of an outbox is forgotten.
+enum Step {
+    Written(Ticket, Result<Option<Forget>, ServiceError>),
+    Forgotten(Vec<Ticket>, Result<(), ServiceError>),
+    Paused(Ticket),
 }
 
 pub struct Publisher {
     frontend: Arc<Frontend>,
-    jobs: FuturesUnordered<BoxFuture<'static, Finished>>,
-    /// The watches that have a job, by path.
-    busy: [BTreeSet<StreamId>; 2],
-    bytes: usize,
-    /// Where the last round ran out of room. The next one continues there, so that every outbox gets a turn.
+    schedule: Schedule,
+    steps: FuturesUnordered<BoxFuture<'static, Step>>,
+    /// They wait for the one entry that is in flight, so that watches never fill the queue of proposals.
+    to_forget: VecDeque<(Ticket, Forget)>,
+    is_forgetting: bool,
+    /// Where the next round continues to scan the outboxes.
     cursor: Option<StreamId>,
-    /// An outbox may be without a job.
+    /// An outbox that this scan has passed may be without a job.
     must_scan: bool,
     log_at: Instant,
 }
 
 impl Publisher {
-    pub fn new(frontend: Arc<Frontend>) -> Self {
+    /// Waiting events get `event_bytes` of memory, and so do the jobs of each path.
+    pub fn new(frontend: Arc<Frontend>, event_bytes: usize) -> Self {
+        frontend
+            .channels
+            .prompt_events()
+            .queues
+            .lock()
+            .set_capacity(event_bytes);
         Self {
             frontend,
-            jobs: FuturesUnordered::new(),
-            busy: Default::default(),
-            bytes: 0,
+            schedule: Schedule::new(event_bytes),
+            steps: FuturesUnordered::new(),
+            to_forget: VecDeque::new(),
+            is_forgetting: false,
             cursor: None,
             must_scan: true,
             log_at: Instant::now(),
@@ -91,145 +94,205 @@ impl Publisher {
         );
         let mut round_at = Instant::now();
         loop {
-            let scans = self.must_scan && leadership.borrow().leads;
+            let scans = (self.must_scan || self.cursor.is_some()) && leadership.borrow().leads;
             let has_work = scans || !prompt.queues.lock().is_empty();
             tokio::select! {
                 biased;
-                Some(finished) = self.jobs.next() => self.finish(finished),
+                () = sleep_until(round_at), if has_work => {
+                    let now = Instant::now();
+                    self.schedule.forget_paid(now);
+                    let scanned = if scans { self.start_outboxes(now) } else { Ok(()) };
+                    if let Err(error) = scanned.and(self.start_prompt(now)) {
+                        self.must_scan = true;
+                        self.log(&error);
+                    }
+                    round_at = Instant::now().max(now + ROUND_INTERVAL / 2) + ROUND_INTERVAL / 2;
+                }
+                Some(step) = self.steps.next() => self.advance(step),
                 Ok(()) = leadership.changed() => self.must_scan = true,
                 Ok(()) = outboxes.changed(), if !self.must_scan => self.must_scan = true,
                 () = prompt.arrived.notified() => {}
-                () = sleep_until(round_at), if has_work => {
-                    round_at = Instant::now() + ROUND_INTERVAL;
-                    let scanned = if scans { self.start_outboxes() } else { Ok(()) };
-                    if let Err(error) = scanned.and(self.start_prompt()) {
-                        self.log(&error);
-                    }
-                }
             }
         }
     }
 
-    /// The number of events that a new job may take; `None` if there is no room for one.
-    fn room(&self, path: Path) -> Option<usize> {
-        let events = if self.bytes < BUSY_BYTES {
-            EVENTS_PER_JOB
-        } else {
-            EVENTS_PER_SMALL_JOB
-        };
-        (self.busy[path as usize].len() < JOBS_MAX && self.bytes < 4 * BUSY_BYTES).then_some(events)
+    fn start_prompt(&mut self, now: Instant) -> Result<(), ServiceError> {
+        let frontend = self.frontend.clone();
+        let queues = &frontend.channels.prompt_events().queues;
+        let due = queues.lock().due(now);
+        for (id, shares) in due {
+            let Ok(room) = self.schedule.room(id, shares, Path::Prompt, now) else {
+                continue;
+            };
+            let record = frontend.stream_record(id)?;
+            let target = record.as_ref().map(|it| Target::of(&frontend, it)).transpose()?;
+            let watch = record.and_then(|it| it.watch);
+            let Some((watch, target)) = watch.zip(target.flatten()).filter(|(_, it)| !it.is_full) else {
+                queues.lock().discard(id, now);
+                continue;
+            };
+            let events = queues.lock().take(id, target.rates.job_bytes(room), now);
+            let [events, _] = job::split_by_deletion(&frontend, events)?;
+            let batches = encode(&watch, false, events.iter().map(|(_, event)| event));
+            let ticket = self
+                .schedule
+                .start((id, shares), Path::Prompt, size(&batches), target.rates, now);
+            let written = job::write_prompt(frontend.clone(), (id, *watch), events, batches);
+            self.then(written.map(|result| Step::Written(ticket, result.map(|()| None))));
+        }
+        Ok(())
     }
 
-    fn start_prompt(&mut self) -> Result<(), StoreError> {
-        let (prompt, path, now) = (
-            self.frontend.channels.prompt_events().clone(),
-            Path::Prompt,
-            Instant::now(),
-        );
-        let mut due = prompt.queues.lock().due(now);
-        due.retain(|id| !self.busy[path as usize].contains(id));
-        for id in due {
-            let Some(limit) = self.room(path) else { break };
-            let events = prompt.queues.lock().take(id, limit, now);
-            let record = self.frontend.meta.state().stream_by_id(id)?;
-            if let Some(watch) = record
-                .as_ref()
-                .and_then(StreamRecord::live_watch)
-                .filter(|it| !it.outbox_only)
-            {
-                let batches = encode(watch, false, &events);
-                self.start(Job {
-                    watch: id,
-                    path,
-                    batches,
-                    forget: None,
-                    pause: Duration::ZERO,
-                });
+    fn start_outboxes(&mut self, now: Instant) -> Result<(), ServiceError> {
+        self.must_scan &= self.cursor.is_some();
+        let outboxes = self
+            .frontend
+            .meta
+            .state()
+            .outboxes(self.cursor, OUTBOXES_PER_ROUND);
+        let mut outboxes = outboxes.map_err(|error| read_error(&error.into()))?;
+        self.cursor = outboxes.get(OUTBOXES_PER_ROUND - 1).map(|(id, _)| *id);
+        outboxes.sort_by_key(|(_, outbox)| outbox.after);
+        for (id, outbox) in outboxes {
+            let shares = self.shares(id, &outbox)?;
+            match self.schedule.room(id, shares, Path::Outbox, now) {
+                Ok(room) => self.start_outbox((id, shares), room, now)?,
+                Err(Wait::ForRate) => self.must_scan = true,
+                Err(Wait::ForJob) => {}
             }
         }
         Ok(())
     }
 
-    fn start_outboxes(&mut self) -> Result<(), StoreError> {
-        let (state, path) = (self.frontend.meta.state(), Path::Outbox);
-        let (watches, is_from_start) = (state.outboxes(self.cursor, JOBS_MAX)?, self.cursor.is_none());
-        for &id in &watches {
-            let Some(limit) = self.room(path) else {
-                return Ok(());
-            };
-            self.cursor = Some(id);
-            if self.busy[path as usize].contains(&id) {
-                continue;
-            }
-            let Some(page) = state.outbox_page(id, limit)? else {
-                continue;
-            };
-            let mut batches = Vec::new();
-            if let Some(record) = &page.watch
-                && let Some(watch) = record.live_watch()
-            {
-                batches = encode(watch, page.outbox.has_new_epoch, &page.events);
-                if page.outbox.has_overflowed
-                    && let Some(basin) = state.basin_by_id(record.basin)?
-                {
-                    self.frontend.watch_stats.overflowed(&basin.name, &record.name);
-                }
-            }
-            let pause = if page.events.len() < limit {
-                OUTBOX_PAUSE
-            } else {
-                Duration::ZERO
-            };
-            self.start(Job {
-                watch: id,
-                path,
-                batches,
-                forget: Some(page.forget),
-                pause,
-            });
+    fn shares(&self, id: StreamId, outbox: &Outbox) -> Result<Shares, ServiceError> {
+        if let Ok(shares) = outbox.shares[..].try_into() {
+            return Ok(shares);
         }
-        if watches.len() < JOBS_MAX {
-            (self.cursor, self.must_scan) = (None, !is_from_start);
-        }
-        Ok(())
+        let record = self.frontend.stream_record(id)?;
+        // Purged watches have no tenant.
+        Ok(record
+            .and_then(|it| Some(it.watch?.shares(it.basin)))
+            .unwrap_or([0, 1, 2]))
     }
 
-    fn start(&mut self, job: Job) {
-        let (frontend, watch, path, pause) = (self.frontend.clone(), job.watch, job.path, job.pause);
-        let bytes: usize = job.batches.iter().map(|it| it.input().len()).sum();
-        self.bytes += bytes;
-        self.busy[path as usize].insert(watch);
-        let running = async move {
-            let result = job.run(&frontend).await;
-            sleep(if result.is_ok() { pause } else { RETRY_PAUSE }).await;
-            Finished {
-                watch,
-                path,
-                bytes,
-                result,
-            }
-        };
-        self.jobs.push(running.boxed());
-    }
-
-    fn finish(
+    fn start_outbox(
         &mut self,
-        Finished {
-            watch,
-            path,
-            bytes,
-            result,
-        }: Finished,
-    ) {
-        self.bytes -= bytes;
-        self.busy[path as usize].remove(&watch);
-        self.must_scan |= matches!(path, Path::Outbox);
+        (id, shares): (StreamId, Shares),
+        room: usize,
+        now: Instant,
+    ) -> Result<(), ServiceError> {
+        let frontend = self.frontend.clone();
+        let target = frontend.stream_record(id)?.map(|it| Target::of(&frontend, &it));
+        let target = target.transpose()?.flatten();
+        let is_full = target.as_ref().is_some_and(|it| it.is_full);
+        let rates = target
+            .as_ref()
+            .filter(|_| !is_full)
+            .map_or_else(Rates::default, |it| it.rates);
+        let page = frontend.meta.state().outbox_page(id, rates.job_bytes(room));
+        let Some(page) = page.map_err(|error| read_error(&error.into()))? else {
+            return Ok(());
+        };
+        let mut batches = Vec::new();
+        if let Some((record, target)) = page.watch.as_ref().zip(target).filter(|_| !is_full)
+            && let Some(watch) = record.live_watch()
+        {
+            batches = encode(watch, page.outbox.has_new_epoch, &page.events);
+            if page.outbox.has_overflowed {
+                frontend.watch_stats.overflowed(&target.basin, &record.name);
+            }
+        }
+        // At its storage limit, a watch drops its events for a new epoch, whose announcement waits. Consumers notice the
+        // epoch when they check their position. Below version 6, the events wait too.
+        let is_held = is_full && (page.outbox.bytes == 0 || !has_tenants(&frontend));
+        let bytes = if batches.is_empty() {
+            page.bytes
+        } else {
+            size(&batches)
+        };
+        let mut ticket = self.schedule.start((id, shares), Path::Outbox, bytes, rates, now);
+        if is_held || !page.is_full {
+            ticket.pause = ticket.pause.max(if is_full { FULL_PAUSE } else { OUTBOX_PAUSE });
+        }
+        let mut forget = (!is_held).then_some(Forget {
+            command: page.forget,
+            is_dropped: is_full,
+        });
+        self.then(async move {
+            if let Some(forget) = forget.take_if(|_| planted(Bug::OutboxForgottenEarly)) {
+                let _ = frontend.meta.propose(forget.command).await;
+            }
+            let written = job::write(&frontend, id, Path::Outbox, batches).await;
+            Step::Written(ticket, written.map(|()| forget))
+        });
+        Ok(())
+    }
+
+    fn advance(&mut self, step: Step) {
+        match step {
+            Step::Written(ticket, Ok(Some(forget))) => self.to_forget.push_back((ticket, forget)),
+            Step::Written(ticket, result) => self.pause(vec![ticket], result.map(drop)),
+            Step::Forgotten(tickets, result) => {
+                self.is_forgetting = false;
+                self.pause(tickets, result);
+            }
+            Step::Paused(ticket) => {
+                self.schedule.finish(&ticket);
+                self.must_scan |= ticket.path == Path::Outbox;
+            }
+        }
+        if !self.is_forgetting && !self.to_forget.is_empty() {
+            self.forget();
+        }
+    }
+
+    fn forget(&mut self) {
+        let (mut tickets, mut pages, mut bytes) = (Vec::new(), ForgetOutboxPages::default(), 0);
+        while tickets.len() < BULK_STREAMS_MAX
+            && bytes < FORGOTTEN_BYTES_MAX
+            && let Some((ticket, Forget { command, is_dropped })) = self.to_forget.pop_front()
+        {
+            let list = if is_dropped {
+                &mut pages.dropped
+            } else {
+                &mut pages.written
+            };
+            list.push(command);
+            bytes += ticket.bytes();
+            tickets.push(ticket);
+        }
+        self.is_forgetting = true;
+        let frontend = self.frontend.clone();
+        self.then(async move {
+            let result = if has_tenants(&frontend) {
+                frontend.meta.propose(pages).await
+            } else {
+                let each = pages.written.into_iter().map(|it| frontend.meta.propose(it));
+                join_all(each).await.into_iter().collect()
+            };
+            Step::Forgotten(tickets, result.map_err(|error| change_error(&error)))
+        });
+    }
+
+    fn pause(&mut self, tickets: Vec<Ticket>, result: Result<(), ServiceError>) {
+        for ticket in tickets {
+            let least = if result.is_ok() {
+                Duration::ZERO
+            } else {
+                RETRY_PAUSE
+            };
+            self.then(sleep(ticket.pause.max(least)).map(|()| Step::Paused(ticket)));
+        }
         if let Err(error) = result {
             self.log(&error);
         }
     }
 
-    fn log(&mut self, error: &dyn std::error::Error) {
+    fn then(&mut self, step: impl Future<Output = Step> + Send + 'static) {
+        self.steps.push(step.boxed());
+    }
+
+    fn log(&mut self, error: &ServiceError) {
         if Instant::now() >= self.log_at && !self.frontend.draining() {
             self.log_at = Instant::now() + LOG_INTERVAL;
             tracing::warn!(%error, "failed to write the events of a watch; they will be late");
@@ -237,25 +300,13 @@ impl Publisher {
     }
 }
 
-impl Job {
-    async fn run(mut self, frontend: &Frontend) -> Result<(), ServiceError> {
-        let events = self.batches.iter().map(AppendBatch::len).sum::<usize>() as u64;
-        if let Some(forget) = self.forget.take_if(|_| planted(Bug::OutboxForgottenEarly)) {
-            let _ = frontend.meta.propose(forget).await;
-        }
-        let appended = frontend.append_events(self.watch, self.batches).await;
-        if appended.is_err() && matches!(self.path, Path::Prompt) {
-            frontend.channels.prompt_events().queues.lock().dropped += events;
-        }
-        appended?;
-        frontend.watch_stats.written[self.path as usize].inc_by(events);
-        if let Some(forget) = self.forget {
-            frontend
-                .meta
-                .propose(forget)
-                .await
-                .map_err(|error| change_error(&error))?;
-        }
-        Ok(())
-    }
+fn has_tenants(frontend: &Frontend) -> bool {
+    frontend
+        .meta
+        .version()
+        .is_ok_and(|it| it.has(Feature::WatchTenants))
+}
+
+fn size(batches: &[AppendBatch]) -> usize {
+    batches.iter().map(|it| it.input().len()).sum()
 }
