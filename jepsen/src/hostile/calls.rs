@@ -22,6 +22,8 @@ pub(super) const LARGE_LEN: usize = 1_000_000;
 pub(super) const QUIET: &str = "quiet";
 /// The stream that appends go to.
 pub(super) const SINK: &str = "sink";
+/// A watch of [`SINK`].
+pub(super) const WATCH: &str = "watch";
 
 pub(super) const JSON: &str = "application/json";
 const S2S: &str = "s2s/proto";
@@ -166,6 +168,10 @@ pub(super) fn long_header() -> Request {
 
 pub(super) fn tail() -> Request {
     Request::get(format!("{}/tail", records(QUIET))).header("s2-basin", BASIN)
+}
+
+pub(super) fn watched() -> Request {
+    Request::get(format!("/v1/streams/{WATCH}/watched")).header("s2-basin", BASIN)
 }
 
 /// A health watch, which needs no token and never ends.

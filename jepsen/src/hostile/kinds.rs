@@ -267,6 +267,7 @@ fn floods() -> Vec<Kind> {
             Wire::Http1,
             calls::long_header(),
         ),
+        Kind::flooding("flood-watched", Token::Reader, Wire::Http2, calls::watched()).requests(8),
         upload("flood-long-scope", Wire::Http1, calls::long_scope()),
         upload("flood-compressed-http1", Wire::Http1, gzip),
         upload("flood-compressed-http2", Wire::Http2, zstd).requests(4),
@@ -388,6 +389,7 @@ fn unread() -> Vec<Kind> {
             Wire::Http2,
             Request::get("/metrics"),
         ),
+        unread("unread-watched", Token::Reader, Wire::Http2, calls::watched()),
         acks("unread-acks-s2s", calls::s2s_session(200)),
         acks("unread-acks-grpc", calls::grpc_session(200)),
     ];

@@ -8,7 +8,7 @@
 //!
 //! First every kind is tried alone, to prove that the node takes it for what it is meant to be. Then each group of kinds
 //! runs for one phase, and at last all run together. A phase ends only when its clients are connected and the tenant has
-//! worked beside them, however slow the machine is.
+//! worked beside them, however slow the machine is. Then each of the [`scripts`] is a phase on new nodes.
 
 mod calls;
 mod crowd;
@@ -19,6 +19,7 @@ mod over_http2;
 mod over_tcp;
 mod report;
 pub(crate) mod request;
+mod scripts;
 mod setup;
 mod tenant;
 mod traffic;
@@ -33,7 +34,7 @@ use anyhow::ensure;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use self::crowd::Crowd;
@@ -41,6 +42,7 @@ use self::kinds::{GROUPS, Kind, Token};
 pub use self::offender::Tally;
 use self::offender::{Offender, Pace};
 pub use self::report::{Achieved, Memory, Phase, Report};
+use self::scripts::{SCRIPTS, Script, Team};
 use self::tenant::{STEP_TIMEOUT, Tenant};
 use self::watch::Watch;
 use crate::live::cluster::Cluster;
@@ -101,7 +103,42 @@ impl Run {
             "--rate must be from 1 to 1000000"
         );
         let kinds = self.kinds()?;
-        let (cluster, secrets) = setup::start(self).await?;
+        let mut report = Report {
+            seed: self.seed,
+            ..Report::default()
+        };
+        if !kinds.is_empty() {
+            report = self.run_kinds(kinds, &mut told).await?;
+        }
+        for (name, script) in SCRIPTS {
+            if report.findings.is_empty() && self.selects(name) {
+                let (phase, findings) = self.run_script(name, script).await?;
+                told(&phase);
+                report.phases.push(phase);
+                report.findings = findings;
+            }
+        }
+        Ok(report)
+    }
+
+    async fn run_script(&self, name: &'static str, script: Script) -> anyhow::Result<(Phase, Vec<String>)> {
+        let run = Self {
+            dir: self.dir.join(name),
+            ..self.clone()
+        };
+        let (cluster, secrets) = setup::start(&run, scripts::flags()).await?;
+        let mut stage = Stage::new(cluster, secrets.tenant, self.memory_bound_mib)?;
+        let team = Team {
+            node: stage.nodes[0],
+            token: secrets.root,
+        };
+        let phase = stage.script(name, tokio::spawn(script(team))).await?;
+        Ok((phase, stage.end().await?.1))
+    }
+
+    async fn run_kinds(&self, kinds: Vec<Kind>, told: &mut impl FnMut(&Phase)) -> anyhow::Result<Report> {
+        let (cluster, secrets) =
+            setup::start(self, vec![format!("--connections-max={CONNECTIONS_MAX}")]).await?;
         let mut stage = Stage::new(cluster, secrets.tenant, self.memory_bound_mib)?;
 
         let mut rng = SmallRng::seed_from_u64(self.seed);
@@ -148,17 +185,23 @@ impl Run {
     fn kinds(&self) -> anyhow::Result<Vec<Kind>> {
         let mut kinds = kinds::all();
         for only in &self.only {
-            let names: Vec<&str> = kinds.iter().map(|kind| kind.name.as_str()).collect();
+            let names: Vec<&str> = kinds
+                .iter()
+                .map(|kind| kind.name.as_str())
+                .chain(SCRIPTS.map(|(name, _)| name))
+                .collect();
             ensure!(
                 names.iter().any(|name| name.starts_with(only.as_str())),
                 "--only {only} matches no kind; use the beginning of one of: {}",
                 names.join(", ")
             );
         }
-        if !self.only.is_empty() {
-            kinds.retain(|kind| self.only.iter().any(|only| kind.name.starts_with(only.as_str())));
-        }
+        kinds.retain(|kind| self.selects(&kind.name));
         Ok(kinds)
+    }
+
+    fn selects(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| name.starts_with(only.as_str()))
     }
 }
 
@@ -275,6 +318,39 @@ impl Stage {
             seconds: began.elapsed().as_secs(),
             tenant_steps: self.tenant.steps().iter().sum::<u64>() - steps,
             peak_mib: memory.iter().map(|node| node.peak_mib).max().unwrap_or_default(),
+        })
+    }
+
+    async fn script(
+        &mut self,
+        name: &'static str,
+        script: JoinHandle<anyhow::Result<()>>,
+    ) -> anyhow::Result<Phase> {
+        let (began, mut peak_mib) = (Instant::now(), 0);
+        while self.is_good() && !script.is_finished() {
+            sleep(POLL).await;
+            self.watch.sample(&mut self.cluster);
+            peak_mib = peak_mib.max(self.watch.heap_mib());
+        }
+        script.abort();
+        match script.await {
+            Ok(Err(error)) => self.findings.add(format!("{name}: {error:#}")),
+            Err(error) if error.is_panic() => return Err(error.into()),
+            _ => {}
+        }
+        if peak_mib > scripts::MEMORY_MIB {
+            let most = scripts::MEMORY_MIB;
+            self.findings.add(format!(
+                "{name}: a node with memory = {most}MiB had a heap of {peak_mib} MiB"
+            ));
+        }
+        let worked = self.tenant.steps();
+        self.until(|tenant| tenant.has_worked_since(&worked)).await;
+        Ok(Phase {
+            name,
+            seconds: began.elapsed().as_secs(),
+            tenant_steps: self.tenant.steps().iter().sum(),
+            peak_mib,
         })
     }
 

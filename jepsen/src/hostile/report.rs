@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::offender::Tally;
 
 /// The result of a run.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Report {
     /// Repeats the choices of the run.
     pub seed: u64,
@@ -36,13 +36,13 @@ pub struct Achieved {
 /// A period in which one group of kinds ran, or all of them.
 #[derive(Debug, Serialize)]
 pub struct Phase {
-    /// The group, or `all`.
+    /// The group, `all`, or the script.
     pub name: &'static str,
     /// How long it took.
     pub seconds: u64,
     /// Successful appends, reads and probes of the tenant.
     pub tenant_steps: u64,
-    /// The highest resident size of any node so far.
+    /// The highest resident size of any node so far. For a script, the largest heap.
     pub peak_mib: u64,
 }
 
@@ -65,7 +65,7 @@ impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:<6} {:>4} s, {} steps of the tenant, peak {} MiB",
+            "{:<9} {:>4} s, {} steps of the tenant, peak {} MiB",
             self.name, self.seconds, self.tenant_steps, self.peak_mib
         )
     }

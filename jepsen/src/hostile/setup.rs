@@ -12,11 +12,11 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Run;
 use super::calls::{self, JSON};
 use super::kinds::{Kind, Token};
 use super::request::Request;
 use super::tenant::basin_at;
-use super::{CONNECTIONS_MAX, Run};
 use crate::live::cluster::{Cluster, Plan};
 use crate::live::network::Network;
 use crate::live::{BASIN, admin};
@@ -28,6 +28,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The secrets of the issued tokens.
 pub(super) struct Secrets {
     pub tenant: &'static str,
+    pub root: String,
     reader: String,
     writer: String,
 }
@@ -45,7 +46,7 @@ impl Secrets {
 }
 
 /// Returns when the cluster is healthy. It is always on loopback.
-pub(super) async fn start(run: &Run) -> anyhow::Result<(Cluster, Secrets)> {
+pub(super) async fn start(run: &Run, flags: Vec<String>) -> anyhow::Result<(Cluster, Secrets)> {
     let root = format!("root-token-of-the-run-{:016x}", run.seed);
     let file = run.dir.join("root-token");
     std::fs::create_dir_all(&run.dir).with_context(|| format!("cannot create {}", run.dir.display()))?;
@@ -59,11 +60,10 @@ pub(super) async fn start(run: &Run) -> anyhow::Result<(Cluster, Secrets)> {
     let mut further = vec![
         "--auth=tokens".to_owned(),
         format!("--root-token-file={}", file.display()),
-        format!("--connections-max={CONNECTIONS_MAX}"),
         // A channel that is added under load would look like a takeover.
         "--balance=off".to_owned(),
     ];
-    further.extend(run.further.iter().cloned());
+    further.extend(flags.into_iter().chain(run.further.iter().cloned()));
     let plan = Plan {
         program: run.program.clone(),
         also: None,
@@ -108,6 +108,9 @@ async fn populate(node: SocketAddr, root: &str) -> anyhow::Result<Secrets> {
             stream.append(Batch::new(["x".repeat(len)])?).await?;
         }
     }
+    team.stream(calls::WATCH)?
+        .create_watch(calls::SINK, StreamConfig::default())
+        .await?;
     let all = [
         "read",
         "check-tail",
@@ -115,17 +118,25 @@ async fn populate(node: SocketAddr, root: &str) -> anyhow::Result<Secrets> {
         "create-stream",
         "reconfigure-stream",
         "get-basin-config",
+        "list-streams",
     ];
     Ok(Secrets {
         // The S2S sessions of the harness take a static token.
-        tenant: issue(node, root, "tenant", BASIN, &all).await?.leak(),
-        reader: issue(node, root, "reader", calls::BASIN, &all[..2]).await?,
-        writer: issue(node, root, "writer", calls::BASIN, &all[..3]).await?,
+        tenant: issue(node, root, "tenant", (BASIN, ""), &all).await?.leak(),
+        reader: issue(node, root, "reader", (calls::BASIN, ""), &all[..2]).await?,
+        writer: issue(node, root, "writer", (calls::BASIN, ""), &all[..3]).await?,
+        root: root.to_owned(),
     })
 }
 
-async fn issue(node: SocketAddr, root: &str, id: &str, basin: &str, ops: &[&str]) -> anyhow::Result<String> {
-    let scope = json!({"basins": {"exact": basin}, "streams": {"prefix": ""}, "ops": ops});
+pub(super) async fn issue(
+    node: SocketAddr,
+    root: &str,
+    id: &str,
+    (basin, prefix): (&str, &str),
+    ops: &[&str],
+) -> anyhow::Result<String> {
+    let scope = json!({"basins": {"exact": basin}, "streams": {"prefix": prefix}, "ops": ops});
     let body = json!({"id": id, "scope": scope}).to_string();
     let request = Request::post("/v1/access-tokens", JSON, body).token(root);
     let issued = request.call(node).await?;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
-use millrace_client::{Basin, Client, StreamConfig};
+use anyhow::{Context, anyhow, bail, ensure};
+use futures::StreamExt;
+use millrace_client::{Basin, Batch, Client, StreamConfig, WatchUpdate};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -63,6 +64,9 @@ impl Tenant {
             });
             tenant.spawn(format!("large uploads to node {number}"), move |steps| {
                 upload(steps, node, token, format!("uploads-{number}"))
+            });
+            tenant.spawn(format!("a watch at node {number}"), move |steps| {
+                append_and_watch(steps, node, token, format!("watched-{number}"))
             });
             for path in ["/health", "/livez", "/metrics"] {
                 tenant.spawn(format!("{path} of node {number}"), move |steps| {
@@ -209,6 +213,35 @@ async fn upload(steps: Steps, node: SocketAddr, token: &'static str, stream: Str
     while steps.go_on().await {
         let (status, text) = steps.take(request.exchange(node)).await?;
         ensure!(status == "412", "expected 412, got {status} {text}");
+    }
+    Ok(())
+}
+
+/// Every append must be reported, without a new epoch.
+async fn append_and_watch(
+    steps: Steps,
+    node: SocketAddr,
+    token: &'static str,
+    name: String,
+) -> anyhow::Result<()> {
+    let basin = basin_at(node, token, BASIN)?;
+    let (stream, watch) = (basin.stream(&name)?, basin.stream(format!("watch-of-{name}"))?);
+    stream.ensure(StreamConfig::default()).await?;
+    watch.create_watch(&name, StreamConfig::default()).await?;
+    let mut updates = watch.follow_watch();
+    while updates.next().await.context("the watch has ended")?? != WatchUpdate::Listed {}
+    while steps.go_on().await {
+        let step = async {
+            let tail = stream.append(Batch::new(["x"])?).await?.end.seq_num;
+            loop {
+                match updates.next().await.context("the watch has ended")?? {
+                    WatchUpdate::Stream(it) if it.tail == tail => return Ok(()),
+                    WatchUpdate::Stream(_) => {}
+                    other => bail!("the watch has lost events: {other:?}"),
+                }
+            }
+        };
+        steps.take(step).await?;
     }
     Ok(())
 }

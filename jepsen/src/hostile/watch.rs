@@ -120,6 +120,12 @@ impl Watch {
         Ok(())
     }
 
+    /// The largest heap of any node now.
+    pub fn heap_mib(&self) -> u64 {
+        let heaps = self.nodes.iter().filter_map(|it| status_mib(it.pid, "RssAnon:"));
+        heaps.max().unwrap_or_default()
+    }
+
     pub fn memory(&self) -> Vec<Memory> {
         self.nodes.iter().map(|watched| watched.memory).collect()
     }

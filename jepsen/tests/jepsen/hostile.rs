@@ -14,7 +14,8 @@ fn run(dir: &tempfile::TempDir) -> Run {
         dir: dir.path().to_owned(),
         nodes: 1,
         lasts: Duration::from_secs(15),
-        only: Vec::new(),
+        // The scripts take minutes without optimization.
+        only: ["stall", "flood", "idle", "unread"].map(Into::into).into(),
         rate: 1000,
         memory_bound_mib: MEMORY_BOUND_MIB,
         seed: 7,

@@ -1,0 +1,143 @@
+//! A user of a shared basin takes all the watches that it can get, and keeps them busy with the largest events.
+//!
+//! The basin's backend must still get a watch, and the operator's watch must keep its epoch and report everything.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::Team;
+use crate::hostile::calls::records;
+
+const USER: &str = "users/x/";
+/// Each has all the watches that may cover it.
+const GROUPS: usize = 64;
+const STREAMS: usize = 2048;
+const AT_ONCE: usize = 32;
+const DRAINS_WITHIN: Duration = Duration::from_secs(300);
+
+pub async fn run(operator: Team) -> anyhow::Result<()> {
+    let (backend, user) = (operator.scoped("users/").await?, operator.scoped(USER).await?);
+    ensure!(
+        watch(&operator, "users-inbox", "users/").await?,
+        "the operator got no watch"
+    );
+    let first = position(&operator).await?;
+
+    // The prefixes have many lengths, and the refusals are part of the load.
+    each(GROUPS * 10, async |number| {
+        let prefix = group(number % GROUPS);
+        watch(&user, &format!("{USER}watch-{number}"), &prefix)
+            .await
+            .map(drop)
+    })
+    .await?;
+    ensure!(
+        watch(&backend, "users/inbox", "users/").await?,
+        "a user has taken the backend's watches"
+    );
+
+    each(STREAMS, async |number| {
+        user.post("/v1/streams", json!({"stream": name(number)})).await?;
+        let append = json!({"records": [{"body": "x"}]});
+        user.post(&records(&in_path(&name(number))), append).await?;
+        // A prefix that contains all the others.
+        watch(&user, &format!("{USER}refused"), USER).await.map(drop)
+    })
+    .await?;
+    for number in 0..8 {
+        let stream = format!("/v1/streams/{}", in_path(&name(number)));
+        // This flushes the stream's channel.
+        user.get(&format!("{stream}/export?stream_seq=true")).await?;
+        user.request("DELETE", &stream, &Value::Null)
+            .exchange(user.node)
+            .await?;
+        import(&user, number).await?;
+    }
+    let drained = timeout(DRAINS_WITHIN, drain(&operator)).await;
+    drained.context("the outboxes do not drain")??;
+    let last = position(&operator).await?;
+    ensure!(
+        last.0 == first.0,
+        "a user has changed the epoch of the operator's watch"
+    );
+    ensure!(
+        last.1 >= first.1 + STREAMS as u64,
+        "the operator's watch lacks events"
+    );
+    Ok(())
+}
+
+async fn each<F: Future<Output = anyhow::Result<()>>>(
+    count: usize,
+    step: impl Fn(usize) -> F,
+) -> anyhow::Result<()> {
+    stream::iter(0..count)
+        .map(step)
+        .buffer_unordered(AT_ONCE)
+        .try_collect()
+        .await
+}
+
+fn group(number: usize) -> String {
+    format!("{USER}{}/", "g".repeat(number + 1))
+}
+
+/// Each control character takes six bytes in an event.
+fn name(number: usize) -> String {
+    format!("{:\u{1}<512}", format!("{}{number}", group(number % GROUPS)))
+}
+
+fn in_path(name: &str) -> String {
+    name.replace('/', "%2F").replace('\u{1}', "%01")
+}
+
+/// Returns `false` if a limit refuses it.
+async fn watch(team: &Team, name: &str, prefix: &str) -> anyhow::Result<bool> {
+    let request = team.request(
+        "POST",
+        "/v1/streams",
+        &json!({"stream": name, "watch": {"prefix": prefix}}),
+    );
+    match request.exchange(team.node).await? {
+        (status, _) if status == "201" => Ok(true),
+        (_, body) if body.contains("quota_exhausted") => Ok(false),
+        (status, body) => bail!("creating a watch failed: {status} {body}"),
+    }
+}
+
+/// The epoch and the tail of the operator's watch.
+async fn position(operator: &Team) -> anyhow::Result<(Value, u64)> {
+    let page = operator.get("/v1/streams/users-inbox/watched?limit=1").await?;
+    let tail = page["next_seq_num"].as_u64().context("a page has no position")?;
+    Ok((page["epoch"].clone(), tail))
+}
+
+/// Imports an empty stream with a tag of the user's choice.
+async fn import(user: &Team, number: usize) -> anyhow::Result<()> {
+    let path = format!("/v1/streams/{}imported-{number}/import", in_path(USER));
+    let zero = json!({"seq_num": 0, "timestamp": 0});
+    let begin = user.request("PUT", &path, &json!({"origin": "anywhere", "start": zero}));
+    let begun = begin.call(user.node).await?;
+    let id = begun["import"]["id"].as_str().context("an import has no ID")?;
+    let durable = json!({"content_type": "text/plain", "tags": {"own": 1, "inherited": []}});
+    let end = json!({"tail": zero, "fencing_token": "", "durable": durable});
+    let end = user.request("POST", &format!("{path}/end"), &end);
+    end.header("millrace-import", id).call(user.node).await.map(drop)
+}
+
+async fn drain(team: &Team) -> anyhow::Result<()> {
+    loop {
+        let metrics = crate::live::edge::get(team.node, "/metrics", DRAINS_WITHIN).await?;
+        if metrics
+            .lines()
+            .any(|line| line == "millrace_watch_outbox_bytes 0")
+        {
+            return Ok(());
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+}
