@@ -272,11 +272,10 @@ impl LimitedSession {
         self.0.append_within(batch, patience).await
     }
 
-    /// Waits until more may be read. Cancel safe.
-    pub async fn read(&self) {
-        if let Err(Exceeded { after, .. }) = self.0.ask(&reads(1)) {
-            tokio::time::sleep(after.min(SILENCE_MAX)).await;
-        }
+    /// How long to wait before the next batch, if too much was read.
+    pub fn read_delay(&self) -> Option<Duration> {
+        let exceeded = self.0.ask(&reads(1)).err()?;
+        Some(exceeded.after.min(SILENCE_MAX))
     }
 
     /// So many bytes were read.

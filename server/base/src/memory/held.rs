@@ -40,8 +40,13 @@ impl Held {
     }
 
     /// Attaches the lease to the chunks of a response, and gives back what they do not need.
-    pub fn until_sent(mut lease: Lease, chunks: &mut [Bytes]) -> Self {
-        lease.shrink(Self::size_of(chunks));
+    pub fn until_sent(lease: Lease, chunks: &mut [Bytes]) -> Self {
+        Self::until_sent_with(lease, chunks, 0)
+    }
+
+    /// The same, but keeps `extra` bytes for data that wait behind the chunks.
+    pub fn until_sent_with(mut lease: Lease, chunks: &mut [Bytes], extra: usize) -> Self {
+        lease.shrink(Self::size_of(chunks) + extra);
         let held = Self::new(lease);
         // Chunks leave in order.
         if let Some(last) = chunks.iter_mut().rfind(|chunk| !chunk.is_empty()) {

@@ -7,6 +7,7 @@
 //! Nothing runs ahead of the reader by more than a few chunks. Dropping the body, as happens when the client goes away,
 //! drops the code with everything that it holds.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -63,6 +64,19 @@ impl Output {
             self.room().await?.send(chunk);
         }
         Ok(())
+    }
+
+    /// Waits until the connection has taken all chunks and asks for more.
+    pub async fn taken(&self) {
+        // No waker is needed: the body polls the code whenever it finds the queue empty.
+        poll_fn(|_| {
+            if self.0.is_empty() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
     }
 
     /// Lets `source` write until it has no more, and returns it. Meanwhile the waiting code does not run, and its

@@ -71,6 +71,10 @@ impl<T> Sender<T> {
         .await?;
         Ok(SendPermit(self))
     }
+
+    pub fn is_empty(&self) -> bool {
+        locked(&self.0).items.is_empty()
+    }
 }
 
 impl<T> SendPermit<'_, T> {

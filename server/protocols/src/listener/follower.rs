@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, Cursor, Write};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
@@ -25,11 +25,13 @@ pub(super) enum Framing {
     UntilClose,
 }
 
-/// Writes the body to its end. It is not polled while the client is behind. After an error, the end is not marked.
-pub(super) async fn write_body(
+/// Writes the body to its end. While the client is behind, it calls `while_blocked` instead of polling the body. After an
+/// error, the end is not marked.
+pub(super) async fn write_body<B: Body<Data = Bytes, Error = axum::Error> + Unpin>(
     io: &mut (impl AsyncWrite + Unpin),
-    body: &mut (impl Body<Data = Bytes, Error = axum::Error> + Unpin),
+    body: &mut B,
     framing: Framing,
+    while_blocked: impl Fn(&mut B, &mut Context<'_>),
 ) -> io::Result<()> {
     let mut end = None;
     loop {
@@ -45,8 +47,19 @@ pub(super) async fn write_body(
             write!(head, "{:X}\r\n", data.remaining())?;
         }
         let head = &head.get_ref()[..head.position() as usize];
-        io.write_all_buf(&mut head.chain(data).chain(tail)).await?;
-        io.flush().await?;
+        let mut chunk = head.chain(data).chain(tail);
+        let mut written = pin!(async {
+            io.write_all_buf(&mut chunk).await?;
+            io.flush().await
+        });
+        poll_fn(|cx| {
+            let written = written.as_mut().poll(cx);
+            if written.is_pending() {
+                while_blocked(body, cx);
+            }
+            written
+        })
+        .await?;
         if let Some(end) = end {
             return end;
         }

@@ -27,6 +27,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::follower::{self, Framing};
 use super::hangup::{Hangup, Shared};
 use super::head_timer::HeadTimer;
+use super::lookahead::Lookahead;
 use super::peer::{Busy, Peer};
 use super::probe::Probe;
 use super::routes::Routes;
@@ -77,7 +78,8 @@ where
         let mut written = pin!(follower::write_body(
             &mut io,
             &mut follower.body,
-            follower.framing
+            follower.framing,
+            |answer: &mut Answer, cx: &mut Context<'_>| answer.body.poll_while_blocked(cx),
         ));
         let written = poll_fn(|cx| {
             connection.watch_reader(cx);
@@ -140,7 +142,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
             .serve_connection(TokioIo::new(io), service);
         let last_call = pin!(last_call(&self.peer.closing).fuse());
         let mut last_call = rare(last_call);
-        let mut follower = None;
+        let mut follower: Option<Box<Follower>> = None;
         let ended = poll_fn(|cx| {
             if last_call.poll_unpin(cx).is_ready() {
                 Pin::new(&mut http).graceful_shutdown();
@@ -159,6 +161,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
                 // Only a flush from now on shows that hyper's buffer is empty.
                 follower = Some(left);
                 self.hangup.take_flushed();
+            }
+            if let Some(follower) = &mut follower {
+                follower.body.body.poll_while_blocked(cx);
             }
             self.watch_reader(cx);
             Poll::Pending
@@ -273,7 +278,7 @@ fn answer(
             keeps_alive: stays && response.headers().get(header::CONNECTION) != Some(&CLOSE),
         });
         Ok(response.map(|body| Answer {
-            body,
+            body: Lookahead::new(body),
             probe,
             handover,
             busy: Some(busy),
@@ -294,7 +299,7 @@ fn has_length(response: &Response) -> bool {
 
 /// The body of a response. The connection is busy until it is dropped.
 struct Answer {
-    body: Body,
+    body: Lookahead<Body>,
     /// Set for a read session.
     probe: Option<Probe>,
     /// Set if it leaves hyper when it first has to wait.
@@ -314,7 +319,7 @@ impl Answer {
         // hyper must neither write more nor end the response.
         let never = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
         let body = Self {
-            body: std::mem::replace(&mut self.body, never),
+            body: std::mem::replace(&mut self.body, Lookahead::new(never)),
             probe: self.probe.take(),
             handover: None,
             busy: self.busy.take(),

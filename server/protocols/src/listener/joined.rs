@@ -11,6 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use millrace_server_base::rpc::pieces::Pieces;
 
 use super::gather::LARGE;
+use super::lookahead::Lookahead;
 
 /// HTTP/2 hands frames to the connection through `bytes::buf::Take`, which passes on no more slices at once.
 const PIECES_MAX: usize = 16;
@@ -19,23 +20,22 @@ const BYTES_MAX: usize = 1024 * 1024;
 
 /// A body with fewer and longer frames.
 pub(super) struct Joined<B: Body> {
-    body: B,
+    body: Lookahead<B>,
     /// The body has server-sent events. The pieces of one share a frame, since simple clients parse each frame by itself.
     pub(super) has_events: bool,
-    /// What followed the last pieces and does not belong to them: trailers, an error, or the end. Boxed, because it
-    /// is rarely set.
-    next: Option<Box<Next<B>>>,
 }
 
-type Next<B> = Option<Result<Frame<<B as Body>::Data>, <B as Body>::Error>>;
-
-impl<B: Body> Joined<B> {
+impl<B: Body + Unpin> Joined<B> {
     pub(super) fn new(body: B) -> Self {
         Self {
-            body,
+            body: Lookahead::new(body),
             has_events: false,
-            next: None,
         }
+    }
+
+    /// See [`Lookahead::poll_while_blocked`].
+    pub(super) fn poll_while_blocked(&mut self, cx: &mut Context<'_>) {
+        self.body.poll_while_blocked(cx);
     }
 }
 
@@ -54,13 +54,10 @@ where
         let mut pieces = Pieces::default();
         let mut is_within_event = false;
         while takes_more(&pieces, is_within_event) {
-            let next = match self.next.take() {
-                Some(next) => *next,
-                None => match Pin::new(&mut self.body).poll_frame(cx) {
-                    Poll::Ready(next) => next,
-                    Poll::Pending if !pieces.has_remaining() => return Poll::Pending,
-                    Poll::Pending => break,
-                },
+            let next = match Pin::new(&mut self.body).poll_frame(cx) {
+                Poll::Ready(next) => next,
+                Poll::Pending if !pieces.has_remaining() => return Poll::Pending,
+                Poll::Pending => break,
             };
             match next {
                 Some(Ok(frame)) if frame.is_data() => {
@@ -72,7 +69,7 @@ where
                     return Poll::Ready(other.map(|next| next.map(|frame| frame.map_data(Pieces::from))));
                 }
                 other => {
-                    self.next = Some(Box::new(other));
+                    self.body.put_back(other);
                     break;
                 }
             }
@@ -81,10 +78,7 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.next {
-            Some(next) => next.is_none(),
-            None => self.body.is_end_stream(),
-        }
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -18,6 +18,7 @@ mod head_timer;
 mod http1;
 mod http2;
 mod joined;
+mod lookahead;
 mod observe;
 mod peer;
 mod places;

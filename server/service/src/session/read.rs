@@ -2,6 +2,9 @@
 //!
 //! At the tail the session passes on replies that are encoded once for all followers: see
 //! `crate::operations::fan_out`.
+//!
+//! No budget counts an answer of the stream's owner until the session takes it. A client may stop reading after any event,
+//! so the session asks the owner only while the connection waits for the next one.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -11,16 +14,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output, Source};
-use tokio::task::yield_now;
 
 use crate::access::Access;
 use crate::auth::Ending;
 use crate::operations::types::{ReadEvent, RecordBatch};
 use crate::operations::{Form, ReadSession, Rendering, SharedBatch};
-
-/// After a batch of this size, the session waits until the connection has taken it. Otherwise a slow reader would hold
-/// as many batches as [`Output`] queues, all from its client's share of memory.
-const LARGE_BATCH_BYTES: usize = 128 * 1024;
 
 /// How a protocol writes events.
 pub trait Encode: Copy + Send {
@@ -58,6 +56,7 @@ pub async fn run<E: Encode + 'static>(
     });
     let mut drained = pin!(frontend.drained());
     loop {
+        output.taken().await;
         // Boxed, so that the many sessions that wait at the tail have no room for it.
         let next = Box::pin(reading.session.next());
         let event = tokio::select! {
@@ -71,13 +70,8 @@ pub async fn run<E: Encode + 'static>(
         };
         match event.and_then(|event| encode(&mut reading.session, &mut reading.encoder, event)) {
             Ok(chunks) => {
-                let len: usize = chunks.iter().map(Bytes::len).sum();
                 for chunk in chunks {
                     output.send(chunk).await?;
-                }
-                if len >= LARGE_BATCH_BYTES {
-                    // The body runs this code again only when its queue is empty.
-                    yield_now().await;
                 }
             }
             Err(error) => return Ok(Some(error)),

@@ -13,9 +13,10 @@ use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::durable::{Fork, Post, Put};
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Faults, Op, Rule};
+use tempfile::NamedTempFile;
 use tokio::time::sleep;
 
-use crate::cell::{Running, stream, with_store};
+use crate::cell::{Running, env, stream, with_store};
 
 const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,10 +28,18 @@ async fn start(faults: &Faults) -> Running {
     node
 }
 
-async fn access(node: &Running) -> Access {
+pub async fn access(node: &Running) -> Access {
     let (head, ()) = http::Request::new(()).into_parts();
     let entrance = Entrance::new(node.frontend.clone(), Auth::Open);
     entrance.authenticate(&head, None).await.unwrap()
+}
+
+/// A node with these limits, and their file.
+pub async fn limited(rules: &str) -> (Running, NamedTempFile) {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, rules).unwrap();
+    let node = Running::in_memory(env(), |settings| settings.limits = Some(file.path().to_owned())).await;
+    (node, file)
 }
 
 pub fn put(body: &'static str) -> Put {

@@ -7,12 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use bytesize::ByteSize;
-use futures::poll;
+use futures::{Stream, StreamExt, poll};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::output::written_by;
 use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
-use millrace_server_service::operations::{Form, ReadSession};
+use millrace_server_service::operations::{Form, ReadSession, Rendering};
+use millrace_server_service::session::read::{self, Encode};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cell::{PATIENCE, Running, env, stream};
+use crate::cell::{PATIENCE, Running, env, from_start, stream};
+use crate::in_process::durable::{access, limited};
 
 const WAIT: Duration = Duration::from_millis(200);
 /// Longer than the session waits for records.
@@ -160,4 +164,114 @@ async fn records_that_came_while_the_consumer_was_busy_with_a_heartbeat_are_deli
     sleep(PAUSE).await;
     let event = next(&mut session).await;
     assert!(matches!(event, Some(ReadEvent::Batch(_))), "{event:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_goes_on_across_heartbeats_but_not_while_the_consumer_is_busy() {
+    let (node, name, wait) = (
+        Running::in_memory(env(), |_| {}).await,
+        stream("live"),
+        Duration::from_secs(20),
+    );
+    node.create(&name).await.unwrap();
+    let mut session = node.session(&name, Some(wait)).await.unwrap();
+    for _ in 0..2 {
+        assert!(matches!(
+            next(&mut session).await,
+            Some(ReadEvent::Heartbeat { .. })
+        ));
+    }
+    node.append(&name, &[b"x"]).await.unwrap();
+    sleep(wait).await;
+    assert!(matches!(next(&mut session).await, Some(ReadEvent::Batch(_))));
+    let began = Instant::now();
+    while next(&mut session).await.is_some() && began.elapsed() < 2 * wait {}
+    assert_eq!(began.elapsed().as_secs(), wait.as_secs());
+}
+
+/// Writes each event as the number of its records.
+#[derive(Clone, Copy)]
+struct Counts;
+
+impl Encode for Counts {
+    const RENDERING: Rendering = Rendering::Protobuf;
+
+    fn form(&self) -> Form {
+        Form::S2s
+    }
+
+    fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {
+        Ok(vec![match event {
+            ReadEvent::Batch(batch) => batch.count.to_string().into(),
+            _ => "0".into(),
+        }])
+    }
+}
+
+async fn response(node: &Running, session: ReadSession) -> impl Stream<Item = Bytes> + Unpin + use<> {
+    let access = access(node).await;
+    let body = written_by(|output| async move {
+        read::run(&access, Box::new(session), &output, Counts)
+            .await
+            .map(drop)
+    });
+    body.into_data_stream().map(Result::unwrap)
+}
+
+/// A session that kept an answer would deliver the two last appends separately.
+#[tokio::test(start_paused = true)]
+async fn a_session_keeps_no_answer_whichever_event_its_client_stops_at() {
+    let node = Running::in_memory(env(), |_| {}).await;
+    // Catching up, reaching the tail, a later heartbeat, and following.
+    let events = ["1", "0", "0", "1"];
+    for wait in [None, Some(Duration::from_secs(3600))] {
+        for last in 0..events.len() {
+            let name = stream(format!("{wait:?}, event {last}"));
+            let append = async || node.append(&name, &[b"x"]).await.unwrap();
+            node.create(&name).await.unwrap();
+            append().await;
+            let mut response = response(&node, node.session(&name, wait).await.unwrap()).await;
+            for (number, expected) in events[..=last].iter().enumerate() {
+                if number == 3 {
+                    append().await;
+                }
+                assert_eq!(response.next().await.unwrap(), *expected, "{name}");
+            }
+            append().await;
+            append().await;
+            assert_eq!(response.next().await.unwrap(), "2", "{name}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_that_wait_behind_an_unsent_batch_are_counted() {
+    let (node, name) = (Running::in_memory(env(), |_| {}).await, stream("live"));
+    node.create(&name).await.unwrap();
+    for len in [60_000, 1_000_000] {
+        node.append(&name, &[&vec![b'x'; len]]).await.unwrap();
+    }
+    let mut response = response(&node, node.session(&name, None).await.unwrap()).await;
+    let unsent = response.next().await.unwrap();
+    assert_eq!(unsent, "1");
+    assert!(access(&node).await.memory().responses.used() > 1_000_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_keeps_no_answer_while_it_waits_for_its_rate() {
+    let ((node, _file), name) = (limited("[basins.'*']\nread-bytes = 1").await, stream("live"));
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"x"]).await.unwrap();
+    let access = access(&node).await;
+    let open = async || {
+        access
+            .read_session(&node.basin, &name, from_start())
+            .await
+            .unwrap()
+    };
+    next(&mut *open().await).await;
+    let mut session = open().await;
+    let (event, appended) = tokio::join!(next(&mut session), node.append(&name, &[b"x"]));
+    appended.unwrap();
+    assert!(matches!(event, Some(ReadEvent::Batch(batch)) if batch.count == 2));
 }

@@ -290,7 +290,7 @@ pub(super) async fn next_page_unless(
 /// Returns when the connection has taken the chunk, so that a slow client holds one page at a time.
 pub(super) async fn send(output: &Output, chunk: Bytes) -> Result<(), Broken> {
     output.send(chunk).await?;
-    yield_now().await;
+    output.taken().await;
     Ok(())
 }
 

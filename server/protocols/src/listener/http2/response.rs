@@ -103,7 +103,7 @@ fn date() -> HeaderValue {
 struct Sending {
     body: Joined<Body>,
     stream: SendStream<Outgoing>,
-    /// Data that wait for the client's window. The body is not polled meanwhile.
+    /// Data that wait for the client's window. No further frame is asked for meanwhile.
     waiting: Option<Outgoing>,
     backlog: Backlog,
     /// h2 has the whole response.
@@ -145,6 +145,7 @@ impl Sending {
             }
             if self.waiting.is_some() {
                 while self.stream.capacity() == 0 {
+                    self.body.poll_while_blocked(cx);
                     ready!(self.stream.poll_capacity(cx)).ok_or(Reason::STREAM_CLOSED)??;
                 }
             }

@@ -8,6 +8,7 @@ use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::read::Seek;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::LimitedSession;
 use millrace_server_channel::message::{ReadReply, Refusal};
 use millrace_wal::Frame;
 use tokio::time::{Instant, sleep};
@@ -43,8 +44,12 @@ impl ReadSession {
     ///
     /// Cancel safe: what was not returned is returned by the next call.
     pub async fn next(&mut self) -> Option<Result<ReadEvent, ServiceError>> {
-        if let Some(limited) = self.read_limits() {
-            Box::pin(limited.read()).await;
+        if let Some(delay) = self.read_limits().and_then(LimitedSession::read_delay) {
+            if !self.source.is_stored() {
+                // No budget would count them meanwhile, and the owner has them.
+                self.frames.clear();
+            }
+            Box::pin(sleep(delay)).await;
         }
         let event = loop {
             if self.phase == Phase::Ended {
@@ -118,7 +123,7 @@ impl ReadSession {
         if let Some(limited) = self.read_limits() {
             limited.has_read(metered_bytes);
         }
-        self.timers.silent_since = None;
+        self.timers.reset_wait();
         self.schedule_heartbeat();
         ReadEvent::Batch(batch)
     }
@@ -225,11 +230,11 @@ impl ReadSession {
             Phase::Finishing => true,
             Phase::UpToTail | Phase::CatchingUp | Phase::Ended => false,
         };
-        let wait_over = self
-            .timers
-            .wait
-            .filter(|_| is_waiting && !self.source.is_stored())
-            .map(|wait| *self.timers.silent_since.get_or_insert_with(Instant::now) + wait);
+        let wait_over = if is_waiting && !self.source.is_stored() {
+            self.timers.wait_over()
+        } else {
+            None
+        };
         let alarm_at = wait_over.map_or(self.timers.heartbeat_at, |over| {
             over.min(self.timers.heartbeat_at)
         });

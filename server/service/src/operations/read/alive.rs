@@ -14,7 +14,7 @@ use millrace_server_channel::handle::ReadBounds;
 use millrace_server_channel::message::{ReadReply, ReadView, Refusal};
 use tokio::time::{Instant, timeout_at};
 
-use super::ReadSession;
+use super::{ReadSession, Source};
 use crate::operations::types::ReadEvent;
 
 /// An owner that takes longer to say where the tail is does not keep its readers from hearing something.
@@ -53,9 +53,21 @@ impl ReadSession {
     /// The owner has answered whether the session still stands at the tail.
     pub(super) fn confirmed(&mut self, reply: Result<ReadReply, Refusal>) -> ReadEvent {
         match reply {
-            Ok(ReadReply::AtTail { view }) => self.at_tail(view),
+            Ok(ReadReply::AtTail { view }) => {
+                self.stop_waiting();
+                self.at_tail(view)
+            }
             // There is more, or another owner: the question that waits is answered too.
             _ => self.keep_alive(),
+        }
+    }
+
+    /// Gives up the wait for the next record until the session is polled again. The client may stop reading at this
+    /// heartbeat, and the answer would then stay in memory uncounted.
+    fn stop_waiting(&mut self) {
+        if matches!(self.source, Source::Asked(_)) && !self.extent.is_one_reply() {
+            self.source = Source::Unknown;
+            self.timers.pause_wait();
         }
     }
 

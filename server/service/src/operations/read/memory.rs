@@ -164,10 +164,19 @@ impl ReadSession {
         self.memory.get_or_insert(memory);
     }
 
-    /// Moves the reservation of the last batch to its encoded form.
+    /// Moves the reservation of the last batch to its encoded form. It also covers the rest of the owner's answer, which
+    /// waits as long as these chunks do.
     pub fn until_sent(&mut self, chunks: &mut [Bytes]) {
+        if self.remaining.is_exhausted() {
+            self.frames.clear();
+        }
+        let rest = if self.source.is_stored() {
+            0
+        } else {
+            self.frames.iter().map(|frame| frame.bytes.len()).sum()
+        };
         if let Some(memory) = &mut self.memory {
-            memory.until_sent(chunks);
+            Held::until_sent_with(memory.lease.take(), chunks, rest);
         }
     }
 

@@ -82,9 +82,11 @@ impl Source {
 
 /// When the next heartbeat is due, and when the request's `wait` is over.
 pub(super) struct Timers {
-    pub wait: Option<Duration>,
-    /// When the session began to wait for the next record; `None` while it does not.
-    pub silent_since: Option<Instant>,
+    wait: Option<Duration>,
+    /// Since when the session waits for the next record; `None` while it does not.
+    silent_since: Option<Instant>,
+    /// How long it had waited for that record before.
+    silent_for: Duration,
     pub heartbeat_at: Instant,
     /// How long after the last event that is.
     pub heartbeat_after: Duration,
@@ -97,10 +99,28 @@ impl Timers {
         Self {
             wait,
             silent_since: None,
+            silent_for: Duration::ZERO,
             heartbeat_at,
             heartbeat_after: HEARTBEAT_MAX,
             alarm: Box::pin(sleep_until(heartbeat_at)),
         }
+    }
+
+    /// Starts or resumes the request's `wait`, if it has one, and returns when that ends.
+    pub fn wait_over(&mut self) -> Option<Instant> {
+        let left = self.wait?.saturating_sub(self.silent_for);
+        Some(*self.silent_since.get_or_insert_with(Instant::now) + left)
+    }
+
+    pub fn pause_wait(&mut self) {
+        self.silent_for += self
+            .silent_since
+            .take()
+            .map_or(Duration::ZERO, |since| since.elapsed());
+    }
+
+    pub fn reset_wait(&mut self) {
+        (self.silent_since, self.silent_for) = (None, Duration::ZERO);
     }
 
     /// The timer is moved to a later time only when it has fired, so that a batch does not cost a reset.
