@@ -103,6 +103,8 @@ pub struct ConnectionLimits {
     /// HTTP/2 connections at a time that get the full stream window and frame size. Each can hold several MiB that no
     /// budget counts, in its read buffer and its socket.
     pub wide: usize,
+    /// HTTP/1 connections at a time that receive a request head of more than 8 KiB.
+    pub long_heads: usize,
     /// The stream window of all other HTTP/2 connections, in bytes.
     pub narrow_window: u32,
     /// What the client of an HTTP/2 connection may send beyond the bytes that have been counted.
@@ -119,6 +121,7 @@ impl Default for ConnectionLimits {
             newcomers: 256,
             idle_timeout: Duration::from_secs(75),
             wide: usize::MAX,
+            long_heads: usize::MAX,
             narrow_window: u32::MAX,
             in_flight: u32::MAX,
             streams: None,

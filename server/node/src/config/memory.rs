@@ -27,6 +27,8 @@ const FETCH_BYTES: u64 = 2 * MIB + (128 << 10);
 const PER_CONNECTION: u64 = 128 << 10;
 /// Memory per HTTP/2 connection with the full stream window.
 const PER_WIDE_CONNECTION: u64 = 32 * MIB;
+/// Memory per long HTTP/1 request head that is arriving, which takes up to 128 KiB.
+const PER_LONG_HEAD: u64 = 4 * MIB;
 /// Memory per byte of the stream window of other connections.
 const PER_WINDOW_BYTE: u64 = 4096;
 /// Memory per byte that a client may have in flight on one HTTP/2 connection.
@@ -139,6 +141,7 @@ pub(super) fn divide(
         limit.fit(2, MIB, it)
     });
     config.connections.wide = usize::try_from(limit.bytes / PER_WIDE_CONNECTION).unwrap_or(usize::MAX);
+    config.connections.long_heads = usize::try_from(limit.bytes / PER_LONG_HEAD).unwrap_or(usize::MAX);
     config.connections.narrow_window = u32::try_from(limit.bytes / PER_WINDOW_BYTE).unwrap_or(u32::MAX);
     config.connections.in_flight = u32::try_from(limit.bytes / PER_BYTE_IN_FLIGHT).unwrap_or(u32::MAX);
     config.connections.streams = usize::try_from(limit.bytes / PER_HTTP2_STREAM).ok();
@@ -450,6 +453,7 @@ mod tests {
             (config.connections.wide, config.connections.narrow_window),
             (8, 64 << 10)
         );
+        assert_eq!(config.connections.long_heads, 64);
         assert_eq!(config.flush.active_streams, 16_384);
         assert_eq!(config.flush.producer_bytes, 8 << 20);
         assert_eq!(within("channels = 4", Some(REFERENCE)).flush.active_streams, 4096);

@@ -18,6 +18,7 @@ mod head_timer;
 mod http1;
 mod http2;
 mod joined;
+mod long_head;
 mod lookahead;
 mod observe;
 mod peer;
@@ -47,6 +48,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::cut_log::CutLog;
+use self::long_head::HeadLimited;
 use self::peer::Peer;
 use self::places::Places;
 use self::reset::ResetOnCut;
@@ -114,6 +116,11 @@ impl Server {
                 tls,
                 idle_timeout: limits.idle_timeout,
                 wide: Budget::new("wide", limits.wide.min(usize::MAX / 2), Duration::ZERO),
+                long_heads: Budget::new(
+                    "long_heads",
+                    limits.long_heads.min(usize::MAX / 2),
+                    Duration::ZERO,
+                ),
                 narrow_window: limits.narrow_window,
                 in_flight: limits.in_flight,
                 streams: limits
@@ -232,6 +239,8 @@ struct Connection {
     idle_timeout: Duration,
     /// See [`ConnectionLimits::wide`]. Each address has a share.
     wide: Budget,
+    /// The same for [`ConnectionLimits::long_heads`].
+    long_heads: Budget,
     narrow_window: u32,
     in_flight: u32,
     streams: Option<Budget>,
@@ -270,7 +279,10 @@ impl Connection {
             }
         };
         let sniffed = async {
-            let mut sniffed = sniff::sniff(io, self.idle_timeout).await?;
+            let mut sniffed = sniff::sniff(io, self.idle_timeout).await?.map_http1(|io| {
+                let slots = self.long_heads.of(Client::of(peer.addr.ip()));
+                Box::new(HeadLimited::new(io, peer.clone(), slots)) as BoxedIo
+            });
             if let (Sniffed::Http1(io), Some(_)) = (&mut sniffed, &self.tls) {
                 tokio::time::timeout(self.idle_timeout, io.upgrade_proxy_request()).await??;
             }

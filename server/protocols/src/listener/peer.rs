@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use http::Request;
 use millrace_api::error::ErrorCode;
+use millrace_server_base::memory::Lease;
 use millrace_server_service::access::ConnectionUser;
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::traffic::{Action, Code, Exchange, Protocol, Traffic};
@@ -28,10 +29,18 @@ pub(super) struct Peer {
     pub(super) congestion: Congestion,
     /// Only the end of the connection marks the end of the current response.
     pub(super) is_close_delimited: AtomicBool,
+    pub(super) head: Mutex<Head>,
     cut_log: CutLog,
     /// `None` if its requests are not counted.
     traffic: Option<Traffic>,
     activity: Mutex<Activity>,
+}
+
+/// The HTTP/1 request head that is arriving. See [`long_head`](super::long_head).
+#[derive(Default)]
+pub(super) struct Head {
+    pub(super) bytes: usize,
+    pub(super) slot: Option<Lease>,
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +69,7 @@ impl Peer {
             cut: cut.child_token(),
             congestion: Congestion::default(),
             is_close_delimited: AtomicBool::new(false),
+            head: Mutex::default(),
             cut_log,
             traffic,
             activity: Mutex::new(Activity {
@@ -92,6 +102,7 @@ impl Peer {
         };
         let ctx = RequestContext::new(self.addr, self.client.clone(), exchange.clone());
         request.extensions_mut().insert(ctx);
+        *self.head.lock() = Head::default();
         let mut activity = self.activity.lock();
         activity.requests += 1;
         activity.since = Instant::now();

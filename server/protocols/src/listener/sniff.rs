@@ -62,6 +62,16 @@ pub(super) struct Rewound<T> {
     io: T,
 }
 
+impl<T> Sniffed<T> {
+    /// Wraps the rest of an HTTP/1 connection.
+    pub(super) fn map_http1(self, wrap: impl FnOnce(T) -> T) -> Self {
+        match self {
+            Self::Http1(Rewound { head, io }) => Self::Http1(Rewound { head, io: wrap(io) }),
+            other => other,
+        }
+    }
+}
+
 impl<T: AsyncRead + Unpin> Rewound<T> {
     /// Turns a first request in HTTP/1.0 into HTTP/1.1 if it has `Connection: close`, which only HTTP/1.1 defines.
     ///
