@@ -32,6 +32,7 @@ use super::peer::{Busy, Peer};
 use super::probe::Probe;
 use super::routes::Routes;
 use super::{hangup, last_call, observe};
+use crate::web::client_close::ClientClose;
 use crate::web::media::{self, Protocol};
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
@@ -192,7 +193,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
 }
 
 fn is_read_session(request: &hyper::Request<Incoming>) -> bool {
-    request.method() == Method::GET && !matches!(media::read_protocol(request.headers()), Protocol::Unary(_))
+    // Durable Streams clients ask for one in the query.
+    let is_live = |query: &str| query.split('&').any(|pair| pair.starts_with("live="));
+    request.method() == Method::GET
+        && (!matches!(media::read_protocol(request.headers()), Protocol::Unary(_))
+            || request.uri().query().is_some_and(is_live))
 }
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
@@ -240,13 +245,18 @@ fn answer(
     persistence: Persistence,
     busy: Busy,
     reader: &Arc<Reader>,
-    request: hyper::Request<Incoming>,
+    mut request: hyper::Request<Incoming>,
 ) -> ResponseFuture {
     let stays = asks_to_stay(&request);
     let is_heavy = extra_head_bytes(request.uri(), request.headers()) > KEPT_HEAD_BYTES_MAX;
     let has_chunks = request.version() != Version::HTTP_10;
     let is_read = is_read_session(&request);
     reader.is_in_session.store(is_read, Ordering::Relaxed);
+    if is_read {
+        request
+            .extensions_mut()
+            .insert(ClientClose(reader.has_closed.clone()));
+    }
     let probed = is_read.then(|| (request.uri().clone(), reader.has_closed.clone()));
     let reader = (request.method() == Method::GET && request.body().is_end_stream()).then(|| reader.clone());
     let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));

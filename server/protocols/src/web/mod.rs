@@ -6,6 +6,7 @@
 
 pub(crate) mod body;
 mod cache;
+pub(crate) mod client_close;
 mod compress;
 pub(crate) mod cors;
 pub(crate) mod failure;

@@ -1,4 +1,4 @@
-//! The Durable Streams protocol on a store that stalls.
+//! The Durable Streams protocol in virtual time: stores that stall, clients that leave, and limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,10 @@ use millrace_server_service::operations::durable::{Fork, Post, Put};
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Faults, Op, Rule};
 use tempfile::NamedTempFile;
+use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
-use crate::cell::{Running, env, stream, with_store};
+use crate::cell::{Running, env, http_get, stream, with_store};
 
 const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -161,4 +162,24 @@ async fn a_stored_append_is_not_refused_because_of_what_happens_before_it_is_res
     }
     assert_eq!(answers[0], Ok(Some(Reason::Duplicate(0))));
     assert_eq!(answers[1..], [Err(Some(ErrorCode::Other)); 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_disconnects_soon_stops_counting_as_a_session() {
+    let (node, _file) = limited("[streams.'*']\nsessions = 1").await;
+    create(&node, "s", put("x")).await.unwrap();
+    let path = format!("/b/{}/v1/stream/s", node.basin);
+    for live in ["sse", "long-poll"] {
+        let mut follower = env().network.connect(&node.http.to_string()).await.unwrap();
+        let request = format!(
+            "GET {path}?offset=now&live={live} HTTP/1.1\r\nhost: {}\r\n\r\n",
+            node.http
+        );
+        follower.write_all(request.as_bytes()).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(http_get(node.http, &path, None).await.0, 429, "{live}");
+        drop(follower);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(http_get(node.http, &path, None).await.0, 200, "{live}");
+    }
 }

@@ -1,5 +1,7 @@
 //! `GET`: catch-up reads and long polls.
 
+use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -19,16 +21,19 @@ use millrace_server_service::operations::durable::{DurableError, Page, Reader, S
 use millrace_server_service::traffic::Code;
 use serde::Deserialize;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::headers::{self, set};
 use super::{StreamRequest, sse};
 use crate::revocable::revocable;
+use crate::web::client_close::ClientClose;
 use crate::web::failure::Failure;
 use crate::web::reply;
 
 /// How long [`measure`] may delay the headers. Clients and proxies wait for them for 30 to 60 seconds.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a long poll goes on after its client has closed its side. It counts as a session meanwhile.
+const HALF_CLOSED_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
 struct ReadQuery {
@@ -184,11 +189,18 @@ async fn next_chunk(
 
 async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) -> Result<Response, Failure> {
     let access = &request.call.access;
-    let deadline = Instant::now() + request.app.durable.long_poll_timeout;
+    let mut over = pin!(timeout(
+        request.app.durable.long_poll_timeout,
+        client_left(request)
+    ));
     let (mut next, mut is_up_to_date, mut is_closed) =
         (reader.start, reader.start == reader.state.end, false);
-    while !is_closed && let Ok(page) = timeout_at(deadline, next_page(access, &mut reader)).await {
-        let page = page?;
+    while !is_closed {
+        let page = tokio::select! {
+            biased;
+            page = next_page(access, &mut reader) => page?,
+            _ = &mut over => break,
+        };
         if is_binary(&reader) && may_end_within_append(&page) {
             // The headers need an end, and only the tail is known to lie between two appends.
             drop(page);
@@ -214,6 +226,15 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
         set(&mut response, headers::UP_TO_DATE, true);
     }
     Ok(response)
+}
+
+/// Never resolves in HTTP/2, where the handler of a client that leaves is dropped.
+async fn client_left(request: &StreamRequest) {
+    match request.parts.extensions.get::<ClientClose>() {
+        Some(close) => close.wait().await,
+        None => pending().await,
+    }
+    sleep(HALF_CLOSED_WAIT).await;
 }
 
 fn page_caching(request: &StreamRequest, reader: &Reader, start: Start, page: &Page) -> &'static str {
