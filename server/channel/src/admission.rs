@@ -33,6 +33,8 @@ use tokio::time::timeout;
 
 /// What a batch costs in memory beside its records until it is acknowledged: headers, index entry, bookkeeping.
 const BATCH_OVERHEAD_BYTES: usize = 512;
+/// A link to another node copies the input of a smaller batch, so that several leave together.
+pub(crate) const COPIED_BELOW: usize = 4096;
 /// A stream, a basin or another node may hold this many times the bytes that are free.
 const SHARE: usize = 3;
 /// The same for a client. Two of its basins can have their full shares.
@@ -67,23 +69,35 @@ pub struct Holder {
 
 /// The memory that one or several batches take until they are acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Cost(usize);
+pub struct Cost {
+    bytes: usize,
+    /// Taken in addition if they are forwarded.
+    copied: usize,
+}
 
 impl From<&AppendBatch> for Cost {
     fn from(batch: &AppendBatch) -> Self {
-        Self(batch.encoded_len_max() + BATCH_OVERHEAD_BYTES)
+        let input = batch.input().len();
+        Self {
+            bytes: batch.encoded_len_max() + BATCH_OVERHEAD_BYTES,
+            copied: if input < COPIED_BELOW { input } else { 0 },
+        }
     }
 }
 
 impl Cost {
     #[must_use]
     pub fn plus(self, batch: &AppendBatch) -> Self {
-        Self(self.0 + Self::from(batch).0)
+        let Self { bytes, copied } = batch.into();
+        Self {
+            bytes: self.bytes + bytes,
+            copied: self.copied + copied,
+        }
     }
 
     /// Whether so much may share one permit. Larger groups would save little, and lengthen a stream's turn.
     pub fn fits_a_group(self) -> bool {
-        self.0 <= 32 * 1024
+        self.bytes <= 32 * 1024
     }
 }
 
@@ -171,19 +185,19 @@ impl Admission {
         match self.at_once(holder, cost) {
             Some(permit) => Ok(permit),
             // Boxed, since it is rare and would make every append's future larger.
-            None => Box::pin(self.in_turn(holder, self.room.size(cost))).await,
+            None => Box::pin(self.in_turn(holder, self.room.size(holder, cost))).await,
         }
     }
 
     /// A group must also be small beside the room, or its stream would take more than its share with one permit.
     pub fn allows_group(&self, cost: Cost) -> bool {
-        cost.fits_a_group() && cost.0 <= self.room.bytes / 8
+        cost.fits_a_group() && cost.bytes + cost.copied <= self.room.bytes / 8
     }
 
     /// A permit, if there is room and nothing of the stream waits.
     pub fn at_once(&self, holder: Holder, cost: impl Into<Cost>) -> Option<Permit> {
         let room = self.room_of(holder);
-        let bytes = room.size(cost);
+        let bytes = room.size(holder, cost);
         let taken = room.shares.lock().take(holder, bytes);
         taken.then(|| room.permit(holder, bytes))
     }
@@ -238,8 +252,9 @@ impl Budget {
         self.shares.lock().free
     }
 
-    fn size(&self, cost: impl Into<Cost>) -> usize {
-        cost.into().0.min(self.bytes)
+    fn size(&self, holder: Holder, cost: impl Into<Cost>) -> usize {
+        let Cost { bytes, copied } = cost.into();
+        (bytes + holder.owner.map_or(0, |_| copied)).min(self.bytes)
     }
 
     fn permit(self: &Arc<Self>, holder: Holder, bytes: usize) -> Permit {
@@ -439,7 +454,7 @@ impl Share {
 impl Permit {
     /// Takes one batch's part out of the permit of its group.
     pub fn split_off(&mut self, batch: &AppendBatch) -> Self {
-        let bytes = self.room.size(batch).min(self.bytes);
+        let bytes = self.room.size(self.holder, batch).min(self.bytes);
         self.bytes -= bytes;
         self.room.permit(self.holder, bytes)
     }
@@ -515,6 +530,10 @@ mod tests {
         };
         let beside = of(bytes).encoded_len_max() - bytes + BATCH_OVERHEAD_BYTES;
         of(bytes - beside)
+    }
+
+    fn cost(bytes: usize) -> Cost {
+        Cost { bytes, copied: 0 }
     }
 
     fn holder(stream: u128) -> Holder {
@@ -853,7 +872,7 @@ mod tests {
         Permit::release_together(permits[1..].iter_mut());
         assert_eq!((all.room().free(), other.room().free()), (56 * KIB, 56 * KIB));
 
-        let mut waiting = Box::pin(all.permit(holder(3), Cost(64 * KIB)));
+        let mut waiting = Box::pin(all.permit(holder(3), cost(64 * KIB)));
         assert!((&mut waiting).now_or_never().is_none());
         Permit::release_together(permits.iter_mut());
         drop(permits);
@@ -865,8 +884,23 @@ mod tests {
     #[test]
     fn a_group_is_limited_by_its_size_and_by_the_available_memory() {
         for (memory_kib, largest) in [(64, 8 * KIB), (1024, 32 * KIB)] {
-            assert!(room(memory_kib).allows_group(Cost(largest)));
-            assert!(!room(memory_kib).allows_group(Cost(largest + 1)));
+            assert!(room(memory_kib).allows_group(cost(largest)));
+            assert!(!room(memory_kib).allows_group(cost(largest + 1)));
         }
+    }
+
+    #[test]
+    fn a_small_forwarded_batch_also_takes_the_size_of_its_copy() {
+        let (room, small, large) = (room(64), batch(2 * KIB), batch(8 * KIB));
+        let forwarded = Holder {
+            owner: Some(NodeId(2)),
+            ..holder(1)
+        };
+        let taken = |holder, batch: &AppendBatch| room.at_once(holder, batch).unwrap().split_off(batch).bytes;
+        assert_eq!(taken(forwarded, &small), 2 * KIB + small.input().len());
+        assert_eq!(
+            (taken(holder(1), &small), taken(forwarded, &large)),
+            (2 * KIB, 8 * KIB)
+        );
     }
 }

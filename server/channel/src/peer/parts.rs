@@ -17,6 +17,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::pb::{self, link_reply, link_request};
+use crate::admission::COPIED_BELOW;
 
 /// Field numbers of `peer.proto`.
 const REQUEST_APPEND: u32 = 4;
@@ -69,14 +70,16 @@ pub struct Requests {
 }
 
 impl Requests {
-    pub fn push(&mut self, request: pb::LinkRequest) {
-        const COPIED_BELOW: usize = 4096;
-        if matches!(&request.request, Some(link_request::Request::Append(it)) if it.input.len() >= COPIED_BELOW)
-        {
-            self.parts.push(self.joined.split().freeze());
-            self.parts.extend(request_parts(request));
-        } else {
-            put_message(&request, &mut self.joined);
+    pub fn push(&mut self, mut request: pb::LinkRequest) {
+        match request.request.take() {
+            Some(link_request::Request::Append(append)) if append.input.len() >= COPIED_BELOW => {
+                self.parts.push(self.joined.split().freeze());
+                self.parts.extend(append_parts(&request, append));
+            }
+            other => {
+                request.request = other;
+                put_message(&request, &mut self.joined);
+            }
         }
     }
 
@@ -91,29 +94,18 @@ impl Requests {
     }
 }
 
-/// The framed request. The input of an append is a part of its own.
-pub fn request_parts(mut request: pb::LinkRequest) -> Vec<Bytes> {
-    let Some(link_request::Request::Append(append)) = &mut request.request else {
-        return vec![framed(&request)];
-    };
+/// Frames `request` with `append` as its content. The input is a part of its own.
+fn append_parts(request: &pb::LinkRequest, mut append: pb::Append) -> [Bytes; 2] {
     let input = std::mem::take(&mut append.input);
-    let append = pb::Append {
-        input: Bytes::new(),
-        writer: append.writer.take(),
-        encrypted: append.encrypted,
-        by_importer: append.by_importer,
-        conditions: append.conditions.take(),
-    };
-    request.request = None;
     let append_len = append.encoded_len() + field_len(APPEND_INPUT, input.len());
     let len = request.encoded_len() + field_len(REQUEST_APPEND, append_len);
     let mut head = BytesMut::with_capacity(HEAD_LEN + len - input.len());
     put_head(len, &mut head);
-    put(&request, &mut head);
+    put(request, &mut head);
     put_field_head(REQUEST_APPEND, append_len, &mut head);
     put(&append, &mut head);
     put_field_head(APPEND_INPUT, input.len(), &mut head);
-    vec![head.freeze(), input]
+    [head.freeze(), input]
 }
 
 /// The framed reply. Large frames are parts of their own.
@@ -150,6 +142,18 @@ pub fn reply_parts(mut reply: pb::LinkReply) -> Vec<Bytes> {
 
 fn put(message: &impl Message, out: &mut BytesMut) {
     message.encode(out).expect("a growing buffer takes all");
+}
+
+/// A group of one request.
+#[cfg(test)]
+pub fn request_parts(request: pb::LinkRequest) -> Vec<Bytes> {
+    let mut group = Requests::default();
+    group.push(request);
+    group
+        .into_parts()
+        .into_iter()
+        .filter(|part| !part.is_empty())
+        .collect()
 }
 
 #[cfg(test)]
@@ -296,7 +300,7 @@ mod tests {
     proptest! {
         #[test]
         fn requests_are_what_was_sent_and_what_the_library_reads(
-            inputs in prop::collection::vec((1..900usize, any::<bool>()), 0..6),
+            inputs in prop::collection::vec((1..2 * COPIED_BELOW, any::<bool>()), 0..6),
             cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..10),
         ) {
             let other = pb::LinkRequest {
