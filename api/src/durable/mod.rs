@@ -43,6 +43,8 @@ pub struct Conditions {
     pub stream_seq: Option<Bytes>,
     /// The append completes the creation of its stream, which must have no record yet.
     pub is_first: bool,
+    /// The frontend sends a producer's request again, because the answer was lost. The producer has not repeated it.
+    pub is_resent: bool,
 }
 
 impl Conditions {

@@ -137,6 +137,8 @@ features! {
     SharedSettings since 6,
     /// Watches record their creators, and the limits on watches and their events apply to each tenant.
     WatchTenants since 6,
+    /// A frontend marks a producer's request that it resends by itself.
+    MarkedResends since 6,
 }
 
 impl Version {

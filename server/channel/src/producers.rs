@@ -10,7 +10,7 @@ use millrace_api::position::SeqNum;
 use millrace_metadata::query::{ProducerEntry, Producers};
 use tokio::time::Instant;
 
-use crate::unknown_producers::UnknownProducers;
+use crate::unknown_producers::{Attempt, UnknownProducers};
 
 #[derive(Debug, Clone, Default)]
 pub struct ProducerState {
@@ -37,6 +37,7 @@ impl ProducerState {
     pub fn heap_bytes(&self) -> usize {
         let unflushed = self.unflushed.as_ref().map_or(0, |it| it.entries.capacity());
         (self.assigned.entries.capacity() + unflushed) * size_of::<ProducerEntry>()
+            + self.unknown.heap_bytes()
     }
 
     /// See [`UnknownProducers::is_waiting`].
@@ -54,7 +55,11 @@ impl ProducerState {
     /// Judges an append that is not [stored](Self::stored).
     pub fn judge(&mut self, conditions: &Conditions, closes: bool, now: Instant) -> Result<(), Reason> {
         if let Some(request) = &conditions.producer {
-            self.judge_producer(request, closes, now)?;
+            let attempt = Attempt {
+                closes,
+                is_resent: conditions.is_resent,
+            };
+            self.judge_producer(request, attempt, now)?;
         }
         // An empty one is never accepted. Frontends rely on that to ask whether a request is stored.
         let last = self.assigned.stream_seq.as_deref().unwrap_or_default();
@@ -64,11 +69,11 @@ impl ProducerState {
         Ok(())
     }
 
-    fn judge_producer(&mut self, request: &Producer, closes: bool, now: Instant) -> Result<(), Reason> {
+    fn judge_producer(&mut self, request: &Producer, attempt: Attempt, now: Instant) -> Result<(), Reason> {
         match self.assigned.get(request.key) {
             None if request.seq == 0 => Ok(()),
-            None if self.assigned.forgotten.is_none() => Err(self.unknown.refuse(request, now)),
-            None => self.unknown.adopt(request, closes, now),
+            None if self.assigned.forgotten.is_none() => Err(self.unknown.refuse(request, attempt, now)),
+            None => self.unknown.adopt(request, attempt, now),
             Some(known) if request.epoch < known.epoch => Err(Reason::StaleEpoch(known.epoch)),
             Some(known) if request.epoch > known.epoch && request.seq == 0 => Ok(()),
             Some(known) if request.epoch > known.epoch => Err(Reason::EpochNotAtZero),

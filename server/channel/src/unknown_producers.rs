@@ -31,9 +31,17 @@ struct Lowest {
     last_seen: Instant,
 }
 
+/// How a request has come.
+#[derive(Debug, Clone, Copy)]
+pub struct Attempt {
+    pub closes: bool,
+    /// By the frontend after a lost answer, so its client may not have heard of the gap.
+    pub is_resent: bool,
+}
+
 impl UnknownProducers {
     /// For a stream that may have forgotten the producer. Accepts its lowest number.
-    pub fn adopt(&mut self, request: &Producer, closes: bool, now: Instant) -> Result<(), Reason> {
+    pub fn adopt(&mut self, request: &Producer, attempt: Attempt, now: Instant) -> Result<(), Reason> {
         let repeated = self.observe(request, now).filter(|it| it.seq == request.seq);
         // A client that was told of the gap waits silently, so its later requests show that it has not given up.
         if let Some(lowest) = self.0.get_mut(&(request.key, request.epoch))
@@ -41,16 +49,20 @@ impl UnknownProducers {
         {
             lowest.last_seen = now;
         }
+        // Clients send a closing request after all others are answered, and do not repeat it.
+        let needs_repetition = request.seq < IN_FLIGHT && !attempt.closes;
         match repeated {
+            _ if needs_repetition && (repeated.is_none() || attempt.is_resent) => Err(Reason::Gap(0)),
             Some(it) if now >= it.first_seen + ADOPTION_WAIT => Ok(()),
-            // Clients send a closing request after all others are answered, and do not repeat it.
-            None if request.seq < IN_FLIGHT && !closes => Err(Reason::Gap(0)),
             _ => Err(Reason::AwaitsEarlier),
         }
     }
 
     /// For a stream that has never had the producer. Ends its attempts if the first request does not come.
-    pub fn refuse(&mut self, request: &Producer, now: Instant) -> Reason {
+    pub fn refuse(&mut self, request: &Producer, attempt: Attempt, now: Instant) -> Reason {
+        if attempt.is_resent && request.seq < IN_FLIGHT {
+            return Reason::Gap(0);
+        }
         match self.observe(request, now) {
             Some(it) if it.last_seen >= it.first_seen + REFUSAL_WAIT => Reason::Forgotten,
             _ if request.seq < IN_FLIGHT => Reason::Gap(0),
@@ -61,6 +73,11 @@ impl UnknownProducers {
     /// Whether a producer may still repeat its request. Its wait would start again if the stream became dormant.
     pub fn is_waiting(&self, now: Instant) -> bool {
         self.0.values().any(|it| now < it.last_seen + ABANDONED_AFTER)
+    }
+
+    /// The nodes of the map are at least half full.
+    pub fn heap_bytes(&self) -> usize {
+        2 * self.0.len() * size_of::<((u128, u64), Lowest)>()
     }
 
     pub fn remove(&mut self, request: &Producer) {
@@ -86,5 +103,52 @@ impl UnknownProducers {
             self.0.insert(key, lowest);
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn adopt(
+        table: &mut UnknownProducers,
+        key: u128,
+        seq: u64,
+        is_resent: bool,
+        now: Instant,
+    ) -> Result<(), Reason> {
+        let attempt = Attempt {
+            closes: false,
+            is_resent,
+        };
+        table.adopt(&Producer { key, epoch: 0, seq }, attempt, now)
+    }
+
+    #[test]
+    fn a_resend_by_the_frontend_is_no_repetition_by_the_producer() {
+        let (table, start) = (&mut UnknownProducers::default(), Instant::now());
+        assert_eq!(adopt(table, 1, 1, false, start), Err(Reason::Gap(0)));
+        assert_eq!(
+            adopt(table, 2, IN_FLIGHT, false, start),
+            Err(Reason::AwaitsEarlier)
+        );
+        let later = start + ADOPTION_WAIT;
+        assert_eq!(adopt(table, 1, 1, true, later), Err(Reason::Gap(0)));
+        assert_eq!(adopt(table, 1, 1, false, later), Ok(()));
+        // This one is never told of the gap, so only the frontend repeats it.
+        assert_eq!(adopt(table, 2, IN_FLIGHT, true, later), Ok(()));
+    }
+
+    #[test]
+    fn a_full_table_is_counted_and_delays_others_until_an_entry_is_abandoned() {
+        let (table, start) = (&mut UnknownProducers::default(), Instant::now());
+        for key in 1..=2 * PRODUCERS_MAX as u128 {
+            adopt(table, key, 1, false, start).unwrap_err();
+        }
+        assert_eq!(table.0.len(), PRODUCERS_MAX);
+        assert!(table.heap_bytes() >= PRODUCERS_MAX * size_of::<Lowest>());
+        let mut waits = (0..60).map(Duration::from_secs);
+        let waited = waits.find(|wait| adopt(table, 5000, 1, false, start + *wait).is_ok());
+        assert_eq!(waited, Some(ABANDONED_AFTER + ADOPTION_WAIT));
     }
 }

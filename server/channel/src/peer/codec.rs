@@ -370,6 +370,7 @@ fn conditions(conditions: &Conditions) -> pb::Conditions {
         }),
         stream_seq: conditions.stream_seq.clone(),
         is_first: conditions.is_first,
+        is_resent: conditions.is_resent,
     }
 }
 
@@ -388,6 +389,7 @@ fn from_conditions(conditions: &pb::Conditions) -> Result<Conditions, Malformed>
         producer: producer.transpose()?,
         stream_seq: conditions.stream_seq.clone(),
         is_first: conditions.is_first,
+        is_resent: conditions.is_resent,
     })
 }
 

@@ -742,16 +742,20 @@ impl ChannelState {
     pub fn idle_streams(&mut self, now: Instant) -> Vec<StreamId> {
         let grace = self.limits.trims;
         self.producer_bytes = self.streams.values().map(|it| it.producer_bytes()).sum();
-        // An early deactivation restarts the wait of an unknown producer. Such streams may take half of the budget.
-        let mut spared = if self.is_crowded() {
-            self.limits.flush.active_streams / 2
+        // An early deactivation restarts the wait of an unknown producer. Such streams may take half of each budget.
+        let (mut spared, mut spared_bytes) = if self.is_crowded() {
+            (
+                self.limits.flush.active_streams / 2,
+                self.limits.flush.producer_bytes / 2,
+            )
         } else {
-            0
+            (0, 0)
         };
         let mut idle = Vec::new();
         for (stream, streamlet) in self.streams.iter_mut() {
-            if spared > 0 && streamlet.awaits_producer(now) {
+            if spared > 0 && spared_bytes > 0 && streamlet.awaits_producer(now) {
                 spared -= 1;
+                spared_bytes = spared_bytes.saturating_sub(streamlet.producer_bytes());
             } else if streamlet.may_deactivate(now, grace) {
                 idle.push(*stream);
             }

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::pin::pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -19,6 +20,7 @@ use millrace_server_base::limits::StorageRoom;
 use millrace_server_base::memory::Lease;
 use millrace_server_service::access::AppendGate;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::failure::Failure;
 use super::headers;
@@ -100,6 +102,8 @@ pub(crate) struct Received {
     pub bytes: Bytes,
     /// The body counts until this is dropped.
     pub lease: Lease,
+    /// For its rate.
+    pub waited: Duration,
 }
 
 /// Reads and decompresses a body, within the limits of its kind.
@@ -123,10 +127,14 @@ pub(crate) async fn receive(
     let mut intake = Intake::new(budget, body);
     let received = collect(&mut intake, kind, len_max, expansion).await?;
     let mut lease = intake.take_lease();
-    let full = match budget.gate.as_ref().filter(|_| !received.is_empty()) {
-        // Boxed, since few requests have limits.
-        Some(gate) => Box::pin(pass(gate, &mut lease, &received, coding, kind)).await?,
-        None => None,
+    let (full, waited) = match budget.gate.as_ref().filter(|_| !received.is_empty()) {
+        Some(gate) => {
+            let began = Instant::now();
+            // Boxed, since few requests have limits.
+            let full = Box::pin(pass(gate, &mut lease, &received, coding, kind)).await?;
+            (full, began.elapsed())
+        }
+        None => (None, Duration::ZERO),
     };
     let bytes = match full {
         Some(full) => coding
@@ -137,7 +145,7 @@ pub(crate) async fn receive(
             .ok_or_else(|| kind.too_large())?,
     };
     lease.shrink(kind.memory(&bytes));
-    Ok(Received { bytes, lease })
+    Ok(Received { bytes, lease, waited })
 }
 
 /// [`AppendGate::pass`], without holding the memory for decompression during a wait.
@@ -261,7 +269,7 @@ pub(crate) async fn json_append(
     format: Format,
 ) -> Result<(AppendBatch, Lease), Failure> {
     expect_json(headers)?;
-    let Received { bytes, mut lease } = receive(budget, headers, body, Kind::JsonAppend).await?;
+    let Received { bytes, mut lease, .. } = receive(budget, headers, body, Kind::JsonAppend).await?;
     let batch = json::parse_append(&bytes, format)?;
     lease.shrink(batch.input().len());
     Ok((batch, lease))

@@ -1,7 +1,5 @@
 //! What is settled before a request's body is read: whether its sender may do such a thing, and whose memory it takes.
 
-use std::time::Duration;
-
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
@@ -10,10 +8,8 @@ use millrace_server_base::limits::{Limited, StorageRoom};
 use millrace_server_base::memory::{Account, Client, Memory};
 
 use super::Access;
+use crate::operations::durable::PATIENCE;
 use crate::operations::{ReadMemory, Rendering};
-
-/// How long a producer's request waits for its rate. A single append is paid for within a minute.
-const PRODUCER_PATIENCE: Duration = Duration::from_secs(120);
 
 /// The limits that an append must pass before its body is decompressed and parsed. It is charged later.
 #[derive(Clone)]
@@ -30,7 +26,7 @@ impl AppendGate {
             None => self.limited.may_append(bytes as u64)?,
             Some(lifecycle) => tokio::select! {
                 biased;
-                allowed = self.limited.may_append_within(bytes as u64, PRODUCER_PATIENCE) => allowed?,
+                allowed = self.limited.may_append_within(bytes as u64, PATIENCE) => allowed?,
                 () = lifecycle.drained() => return Err(ServiceError::draining()),
             },
         }

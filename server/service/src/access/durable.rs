@@ -86,7 +86,7 @@ impl Access {
     ) -> Result<Option<Appended>, DurableError> {
         let whole = self.enter(Operation::Append, basin, stream)?;
         let lookup = Lookup::existing(&self.ctx, basin, &whole);
-        self.explained(lookup, self.frontend.find_stored(lookup, Some(producer)).await)
+        self.explained(lookup, self.frontend.find_stored(lookup, producer).await)
     }
 
     /// Unless it is `live`, the reader ends where the stream ends now.

@@ -91,25 +91,41 @@ pub async fn leave_unfinished(node: &Running, name: &str) {
     node.meta.propose(command).await.unwrap();
 }
 
-async fn produce(node: &Running, epoch: u64, closes: bool) -> Result<Option<Reason>, Option<ErrorCode>> {
-    let post = Post {
+fn post(producer: Option<Producer>) -> Post {
+    Post {
         body: "x".into(),
         content_type: Some(ContentType::default()),
-        closes,
+        closes: false,
         conditions: Conditions {
-            producer: Some(Producer {
-                key: 1,
-                epoch,
-                seq: 0,
-            }),
+            producer,
             ..Conditions::default()
         },
-    };
+        waited: Duration::ZERO,
+    }
+}
+
+fn produced(epoch: u64, seq: u64) -> Post {
+    post(Some(Producer { key: 1, epoch, seq }))
+}
+
+async fn append(node: &Running, name: &str, post: Post) -> Result<Option<Reason>, Option<ErrorCode>> {
     let appended = access(node)
         .await
-        .durable_append(&node.basin, &stream("s"), post)
+        .durable_append(&node.basin, &stream(name), post)
         .await;
     appended.map(|it| it.declined).map_err(|error| error.code())
+}
+
+async fn produce(node: &Running, epoch: u64, closes: bool) -> Result<Option<Reason>, Option<ErrorCode>> {
+    append(
+        node,
+        "s",
+        Post {
+            closes,
+            ..produced(epoch, 0)
+        },
+    )
+    .await
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,5 +197,33 @@ async fn a_follower_that_disconnects_soon_stops_counting_as_a_session() {
         drop(follower);
         sleep(Duration::from_secs(3)).await;
         assert_eq!(http_get(node.http, &path, None).await.0, 200, "{live}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_producer_hears_of_its_gap_however_often_the_frontend_has_resent_the_request() {
+    let faults = Faults::new(7);
+    let node = start(&faults).await;
+    let chunk = faults.stall(Rule::default().op(Op::Create), true);
+    // The refusal waits for this append's chunk, and so times out.
+    append(&node, "s", post(None)).await.unwrap_err();
+    let (answer, ()) = tokio::join!(append(&node, "s", produced(0, 1)), async {
+        sleep(Duration::from_secs(12)).await;
+        chunk.open();
+    });
+    assert_eq!(answer, Ok(Some(Reason::Gap(0))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_producer_waits_two_minutes_for_its_rate_in_total() {
+    let (node, _file) = limited("[streams.'*']\nappend-bytes = 1").await;
+    // It takes 30 seconds to pay for.
+    create(&node, "s", put("twenty-three bytes long")).await.unwrap();
+    for (waited, answer) in [(100, Err(Some(ErrorCode::RateLimited))), (80, Ok(None))] {
+        let post = Post {
+            waited: Duration::from_secs(waited),
+            ..produced(0, 0)
+        };
+        assert_eq!(append(&node, "s", post).await, answer);
     }
 }

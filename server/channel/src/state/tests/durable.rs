@@ -191,3 +191,19 @@ fn producers_beyond_the_budget_make_a_stream_dormant_unless_one_waits() {
     channel.state.limits.flush.active_streams = 1;
     assert_eq!(channel.state.idle_streams(channel.now).len(), 1, "too many wait");
 }
+
+#[test]
+fn streams_with_waiting_producers_keep_only_half_of_the_producer_budget() {
+    let mut channel = Channel::new();
+    for stream in (100..110).map(StreamId) {
+        let start = channel.state.streams.get(&STREAM).unwrap().standing();
+        channel.state.open(stream, start, Writers::default(), channel.now);
+        let batch = parse_body(&"x".into(), &ContentType::default(), false, by(1, 0, 1));
+        let streamlet = channel.state.streams.get_mut(&stream).unwrap();
+        let judged = streamlet.judge(&batch.unwrap().unwrap(), &Source::Unary, channel.now);
+        assert_eq!(judged.map(drop).map_err(reason), Err(Reason::Gap(0)));
+        channel.state.limits.flush.producer_bytes = 6 * streamlet.producer_bytes();
+    }
+    let idle = channel.state.idle_streams(channel.now);
+    assert_eq!(idle.into_iter().filter(|stream| *stream != STREAM).count(), 7);
+}

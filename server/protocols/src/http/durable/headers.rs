@@ -137,7 +137,7 @@ pub fn conditions(headers: &HeaderMap) -> Result<Conditions, Failure> {
     Ok(Conditions {
         producer,
         stream_seq: stream_seq.map(Bytes::copy_from_slice),
-        is_first: false,
+        ..Conditions::default()
     })
 }
 

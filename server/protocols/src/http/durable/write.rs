@@ -121,14 +121,22 @@ pub(super) async fn append(
     budget: &BodyBudget,
     body: Body,
 ) -> Result<Response, Failure> {
-    let map = &request.parts.headers;
     refuse_foreign_page(&request.call.access, &request.app, &request.parts)?;
-    let Received { bytes, lease: _lease } = match receive(request, budget, body).await {
+    match try_append(request, budget, body).await {
         Err(full) if full.code() == Some(ErrorCode::QuotaExhausted) => {
-            return Box::pin(unless_stored(request, full)).await;
+            Box::pin(unless_stored(request, full)).await
         }
-        received => received?,
-    };
+        answer => answer,
+    }
+}
+
+async fn try_append(request: &StreamRequest, budget: &BodyBudget, body: Body) -> Result<Response, Failure> {
+    let map = &request.parts.headers;
+    let Received {
+        bytes,
+        lease: _lease,
+        waited,
+    } = receive(request, budget, body).await?;
     let has_body = !bytes.is_empty();
     let post = Post {
         body: bytes,
@@ -139,6 +147,7 @@ pub(super) async fn append(
         },
         closes: headers::closes(map)?,
         conditions: headers::conditions(map)?,
+        waited,
     };
     let producer = post.conditions.producer;
     let appended = request

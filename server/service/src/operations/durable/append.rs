@@ -9,6 +9,7 @@ use millrace_api::batch::{AppendBatch, Form};
 use millrace_api::durable::{Conditions, ContentType, Declined, Producer, Reason, parse_body};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Charge, Limited};
 use millrace_server_base::rpc::messages::MESSAGE_MAX;
@@ -23,8 +24,8 @@ use crate::operations::streams::stream_not_found;
 use crate::operations::watches::READ_ONLY;
 use crate::operations::{Frontend, Lookup, refusal_error};
 
-/// How long an append is delayed by rate limits, and how long it is resent. Node's `fetch` gives up after five minutes.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long an append waits for rate limits and is resent, in total. Node's `fetch` gives up after five minutes.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 const RESEND_PAUSE: Duration = Duration::from_millis(100);
 /// Added while an unknown producer waits, because each attempt sends the whole body.
 const ADOPTION_PAUSE: Duration = Duration::from_millis(400);
@@ -36,6 +37,8 @@ pub struct Post {
     pub content_type: Option<ContentType>,
     pub closes: bool,
     pub conditions: Conditions,
+    /// How long it has waited for its rate before it was decoded.
+    pub waited: Duration,
 }
 
 pub struct Appended {
@@ -66,8 +69,9 @@ impl Frontend {
             content_type,
             closes,
             conditions,
+            waited,
         } = post;
-        let (has_body, producer) = (!body.is_empty(), conditions.producer);
+        let has_body = !body.is_empty();
         let content_type = content_type.filter(|_| has_body);
         let batch = match &content_type {
             None if has_body => return Err(bad("a request with a body needs a Content-Type")),
@@ -79,16 +83,7 @@ impl Frontend {
         let target = content_type.as_ref().map_or(Target::Any, Target::OfType);
         let invalid = match batch {
             Ok(Some(batch)) if !has_body || !batch.has_only_commands() => {
-                return match self.send_durable(lookup, target, batch, limited).await {
-                    Err(full)
-                        if has_body
-                            && producer.is_some()
-                            && full.code() == Some(ErrorCode::QuotaExhausted) =>
-                    {
-                        Box::pin(self.find_stored(lookup, producer)).await?.ok_or(full)
-                    }
-                    result => result,
-                };
+                return self.send_durable(lookup, target, batch, limited, waited).await;
             }
             Ok(_) => bad("an empty JSON array has no message to append"),
             Err(invalid) => invalid.into(),
@@ -101,12 +96,12 @@ impl Frontend {
     pub(crate) async fn find_stored(
         self: &Arc<Self>,
         lookup: Lookup<'_>,
-        producer: Option<Producer>,
+        producer: Producer,
     ) -> Result<Option<Appended>, DurableError> {
         let conditions = Conditions {
-            producer,
+            producer: Some(producer),
             stream_seq: Some(Bytes::new()),
-            is_first: false,
+            ..Conditions::default()
         };
         let probe = parse_body(
             &Bytes::from_static(b"0"),
@@ -115,7 +110,13 @@ impl Frontend {
             conditions,
         )?;
         let answer = self
-            .send_durable(lookup, Target::Any, probe.expect("it has a body"), None)
+            .send_durable(
+                lookup,
+                Target::Any,
+                probe.expect("it has a body"),
+                None,
+                Duration::ZERO,
+            )
             .await?;
         Ok(matches!(answer.declined, Some(Reason::Duplicate(_))).then_some(answer))
     }
@@ -143,21 +144,23 @@ impl Frontend {
         }
     }
 
-    /// Appends a batch within the caller's limits.
+    /// Appends a batch within the caller's limits. It has `waited` for them already.
     pub(super) async fn send_durable(
         self: &Arc<Self>,
         lookup: Lookup<'_>,
         target: Target<'_>,
         batch: AppendBatch,
         limited: Option<&Limited>,
+        waited: Duration,
     ) -> Result<Appended, DurableError> {
-        let ctx = lookup.ctx;
+        let (ctx, received) = (lookup.ctx, Instant::now());
         let metered_bytes = batch.metered_bytes();
         let mut delivery = Delivery {
             frontend: self,
             lookup: lookup.needing_key(!batch.has_only_commands()),
             span: self.trace("append", ctx.trace_parent, (lookup.basin, lookup.stream)),
-            received: Instant::now(),
+            received,
+            deadline: received + PATIENCE.saturating_sub(waited),
             target,
             input: batch.input().clone(),
             conditions: batch.conditions().cloned().unwrap_or_default(),
@@ -189,6 +192,8 @@ struct Delivery<'a> {
     lookup: Lookup<'a>,
     span: Option<Box<Span>>,
     received: Instant,
+    /// No wait for a rate lasts beyond this, and no attempt begins after it.
+    deadline: Instant,
     target: Target<'a>,
     /// For the first attempt. Later ones decode `input`, which takes less memory meanwhile.
     batch: Option<AppendBatch>,
@@ -225,7 +230,7 @@ impl<'a> Delivery<'a> {
                 .is_some_and(|code| code.retryable() && code != ErrorCode::RateLimited)
                 && !error.is_importing();
             let may_resend = self.conditions.producer.is_some() || self.writer.is_some();
-            if is_temporary && may_resend && !self.frontend.draining() && self.received.elapsed() < PATIENCE {
+            if is_temporary && may_resend && !self.frontend.draining() && Instant::now() < self.deadline {
                 sleep(RESEND_PAUSE).await;
                 asking = self.frontend.asking(self.lookup);
             } else if self.is_in_doubt
@@ -269,8 +274,9 @@ impl<'a> Delivery<'a> {
         if let Some(limited) = self.limited.filter(|_| self.charge.is_none()) {
             // A fork has no client that could retry one of its appends.
             let charge = if self.conditions.producer.is_some() || lookup.ctx.import.is_some() {
+                let patience = self.deadline.saturating_duration_since(Instant::now());
                 tokio::select! {
-                    charge = limited.append_within(&batch, PATIENCE) => charge,
+                    charge = limited.append_within(&batch, patience) => charge,
                     () = frontend.drained() => Err(ServiceError::draining()),
                 }
             } else {
@@ -318,6 +324,8 @@ impl<'a> Delivery<'a> {
         });
         if answer.as_ref().is_err_and(ServiceError::may_have_happened) {
             (self.is_in_doubt, self.target, self.writer) = (true, Target::Only(stream), writer);
+            let version = frontend.meta.version();
+            self.conditions.is_resent = version.is_ok_and(|it| it.has(Feature::MarkedResends));
         }
         let answer = answer?;
         if let Some(mut next) = writer.filter(|_| !self.is_in_doubt) {

@@ -230,7 +230,7 @@ impl Creation<'_> {
         let charge = charge.map(Charge::sent);
         let sent = self
             .frontend
-            .send_durable(self.lookup, Target::Only(stream), batch, None)
+            .send_durable(self.lookup, Target::Only(stream), batch, None, Duration::ZERO)
             .await;
         let is_refused = match &sent {
             Err(DurableError::Service(error)) => !error.may_have_happened(),

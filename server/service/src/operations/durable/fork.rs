@@ -2,6 +2,7 @@
 //! complete the fork is an import, which no other request can use.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millrace_api::access::Operation;
 use millrace_api::batch::{AppendBatch, Form};
@@ -324,7 +325,7 @@ impl Creation<'_> {
     async fn import(&self, ctx: &RequestContext, batch: AppendBatch) -> Result<(), DurableError> {
         let lookup = Lookup { ctx, ..self.lookup };
         self.frontend
-            .send_durable(lookup, Target::Any, batch, self.limited.as_ref())
+            .send_durable(lookup, Target::Any, batch, self.limited.as_ref(), Duration::ZERO)
             .await
             .map(drop)
     }

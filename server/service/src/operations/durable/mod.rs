@@ -35,6 +35,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 use millrace_server_channel::message::ReadView;
 
+pub(crate) use self::append::PATIENCE;
 pub use self::append::{Appended, Post};
 pub(crate) use self::create::Creation;
 pub use self::create::Put;
