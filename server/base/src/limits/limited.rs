@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::meter::{Each, Exceeded};
 use super::named::Named;
-use super::{LimitKey, Shared, StorageRoom};
+use super::{LimitKey, Shared, StorageClaim, StorageRoom};
 use crate::error::ServiceError;
 
 /// A session has nothing to say to a reader for at most so long: clients give silent ones up after twenty seconds.
@@ -160,6 +160,11 @@ impl Limited {
     pub fn current_storage_room(&self) -> Result<Option<StorageRoom>, ServiceError> {
         self.names().for_each(|named| *named.stored.lock() = None);
         self.storage_room()
+    }
+
+    /// An empty claim on all storage limits.
+    pub fn claim_storage(&self) -> Result<StorageClaim, ServiceError> {
+        StorageClaim::new(&self.0.limits, self.names())
     }
 
     /// Refuses a read before it begins, if too much was read before. Takes nothing: the read may wait, or find nothing.

@@ -47,7 +47,7 @@ use self::meter::Demand;
 use self::named::{Name, Named};
 pub use self::refusals::LimitKey;
 use self::rules::{Kind, Limit, Rules};
-pub use self::storage::StorageRoom;
+pub use self::storage::{StorageClaim, StorageRoom};
 pub use self::streams::StreamTurn;
 use crate::error::ServiceError;
 use crate::metrics::Counter;

@@ -98,6 +98,7 @@ pub(super) struct Named {
     pub meter: Meter,
     pub sessions: AtomicU64,
     pub stored: Mutex<Option<ReadOff>>,
+    pub claims: Mutex<Claims>,
     /// See [`super::StreamTurn`].
     pub streams: Arc<tokio::sync::Mutex<Option<ReadOff>>>,
     /// What the meter's limit says, for sessions to read without a lock.
@@ -113,6 +114,7 @@ impl Named {
             name,
             sessions: AtomicU64::new(0),
             stored: Mutex::default(),
+            claims: Mutex::default(),
             streams: Arc::default(),
             is_limited: AtomicBool::new(false),
             limits_reads: AtomicBool::new(false),
@@ -136,6 +138,14 @@ impl Named {
     pub fn limits_reads(&self) -> bool {
         self.limits_reads.load(Relaxed)
     }
+}
+
+/// The bytes of this node's [claims](super::StorageClaim) on the name's storage.
+#[derive(Default)]
+pub(super) struct Claims {
+    pub open: u64,
+    /// Of all claims that were ever stored. It only grows.
+    pub stored: u64,
 }
 
 /// A number that was read off the metadata.

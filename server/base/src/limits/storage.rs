@@ -37,6 +37,79 @@ impl StorageRoom {
     }
 }
 
+/// Storage that is set aside for a copy in progress, so that concurrent copies on this node do not count on the same room.
+/// Dropping it gives the bytes back.
+#[derive(Default)]
+pub struct StorageClaim {
+    parts: Vec<Part>,
+    bytes: u64,
+}
+
+/// A claim on one basin or stream.
+struct Part {
+    named: Arc<Named>,
+    /// When the claim began.
+    room: StorageRoom,
+    /// The stored claims that `room` reflects.
+    reflected: u64,
+}
+
+impl StorageClaim {
+    /// An empty claim on these names, as of the last flush.
+    pub(super) fn new<'a>(
+        limits: &Arc<Shared>,
+        names: impl Iterator<Item = &'a Arc<Named>>,
+    ) -> Result<Self, ServiceError> {
+        let mut parts = Vec::new();
+        for named in names {
+            let reflected = named.claims.lock().stored;
+            *named.stored.lock() = None;
+            parts.extend(limits.storage_room(named)?.map(|room| Part {
+                named: named.clone(),
+                room,
+                reflected,
+            }));
+        }
+        Ok(Self { parts, bytes: 0 })
+    }
+
+    /// Grows to at least `bytes`, or refuses and stays as it is.
+    pub fn grow(&mut self, bytes: u64) -> Result<(), ServiceError> {
+        let Some(first) = self.parts.first().filter(|_| bytes > self.bytes) else {
+            return Ok(());
+        };
+        let (_charging, more) = (first.room.limits.charging.lock(), bytes - self.bytes);
+        for part in &self.parts {
+            let claims = part.named.claims.lock();
+            if claims.open + (claims.stored - part.reflected) + more > part.room.bytes {
+                return Err(part.room.refuse(
+                    "the fork's copy does not fit; delete or trim streams, or wait for other forks",
+                ));
+            }
+        }
+        for part in &self.parts {
+            part.named.claims.lock().open += more;
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// The copy is flushed, so claims that begin from now on find it in the metadata.
+    pub fn stored(self) {
+        for part in &self.parts {
+            part.named.claims.lock().stored += self.bytes;
+        }
+    }
+}
+
+impl Drop for StorageClaim {
+    fn drop(&mut self) {
+        for part in &self.parts {
+            part.named.claims.lock().open -= self.bytes;
+        }
+    }
+}
+
 impl Shared {
     /// `None` if `named` has no storage limit.
     pub(super) fn storage_room(self: &Arc<Self>, named: &Named) -> Result<Option<StorageRoom>, ServiceError> {

@@ -182,3 +182,19 @@ async fn streams_on_every_page_count_against_the_limit() {
     let mut turn = fixture.limits.stream_turn(&fixture.basin).await.unwrap().unwrap();
     assert!(turn.check(6).await.is_ok() && turn.check(5).await.is_err());
 }
+
+#[tokio::test]
+async fn concurrent_claims_share_the_room_of_each_storage_limit() {
+    let fixture = Fixture::with("[basins.'*']\nstorage = 200\n[streams.'*']\nstorage = 100").await;
+    let [mut first, mut second, mut third] = [(); 3].map(|()| fixture.request().claim_storage().unwrap());
+    assert!(first.grow(101).is_err());
+    assert!(first.grow(50).is_ok() && first.grow(60).is_ok() && first.grow(10).is_ok());
+    assert!(second.grow(41).is_err() && second.grow(40).is_ok());
+    first.stored();
+    drop(second);
+    // It began before the first was stored.
+    assert!(third.grow(41).is_err() && third.grow(40).is_ok());
+    // A later one goes by the metadata, which is empty here.
+    let mut later = fixture.request().claim_storage().unwrap();
+    assert!(later.grow(61).is_err() && later.grow(60).is_ok());
+}

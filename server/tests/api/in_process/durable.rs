@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::durable::{Conditions, ContentType, Expiry, Producer, Reason, Tags};
+use futures::future::join_all;
+use millrace_api::durable::{Conditions, ContentType, Expiry, Offset, Producer, Reason, Tags};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream};
@@ -91,6 +92,19 @@ pub async fn leave_unfinished(node: &Running, name: &str) {
     node.meta.propose(command).await.unwrap();
 }
 
+fn fork_of(source: &str, offset: Option<Offset>, bytes_max: u64) -> Put {
+    Put {
+        fork: Some(Fork {
+            other_basin: None,
+            source: stream(source),
+            offset,
+            sub_offset: 0,
+            bytes_max,
+        }),
+        ..put("")
+    }
+}
+
 fn post(producer: Option<Producer>) -> Post {
     Post {
         body: "x".into(),
@@ -135,14 +149,7 @@ async fn the_ttl_of_a_fork_begins_after_its_flush() {
     let flush = faults.stall(Rule::default().key(|key| key.starts_with("segments/")), false);
     let fork = Put {
         expiry: Some(Expiry::TtlSecs(2)),
-        fork: Some(Fork {
-            other_basin: None,
-            source: stream("s"),
-            offset: None,
-            sub_offset: 0,
-            bytes_max: 100,
-        }),
-        ..put("")
+        ..fork_of("s", None, 100)
     };
     let (created, ()) = tokio::join!(create(&node, "fork", fork), async {
         flush.reached(1).await;
@@ -226,4 +233,56 @@ async fn a_producer_waits_two_minutes_for_its_rate_in_total() {
         };
         assert_eq!(append(&node, "s", post).await, answer);
     }
+}
+
+/// Creates a stream with three records of 10,000 metered bytes. Returns the offset after the second.
+async fn source(node: &Running, name: &str) -> Offset {
+    create(node, name, put("")).await.unwrap();
+    node.append(&stream(name), &[&[0; 9992][..]; 3]).await.unwrap();
+    let state = access(node).await.durable_state(&node.basin, &stream(name)).await;
+    state.unwrap().offset(2)
+}
+
+/// The size of a part of an append is known only once it is copied.
+#[tokio::test(start_paused = true)]
+async fn every_limit_applies_to_the_copy_of_a_fork() {
+    let (node, _file) = limited(
+        "[streams.'test-basin/tight']\nstorage = 19_999\n[streams.'test-basin/fits']\nstorage = 20_000\n\
+         [streams.'test-basin/slow']\nappend-bytes = 100\n[streams.'test-basin/read']\nread-bytes = 100",
+    )
+    .await;
+    let offset = Some(source(&node, "s").await);
+    for (name, bytes_max, answer) in [
+        ("large", 19_999, Err(None)),
+        ("tight", 20_000, Err(Some(ErrorCode::QuotaExhausted))),
+        ("fits", 20_000, Ok(())),
+        ("slow", 20_000, Ok(())),
+    ] {
+        assert_eq!(
+            create(&node, name, fork_of("s", offset, bytes_max)).await,
+            answer,
+            "{name}"
+        );
+    }
+    let rate_limited = Some(ErrorCode::RateLimited);
+    assert_eq!(append(&node, "slow", post(None)).await, Err(rate_limited));
+    source(&node, "read").await;
+    for (name, answer) in [("first", Ok(())), ("second", Err(rate_limited))] {
+        assert_eq!(create(&node, name, fork_of("read", None, 30_000)).await, answer);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_forks_do_not_overshoot_the_storage_limit() {
+    let (node, _file) = limited("[basins.'*']\nstorage = 100_000").await;
+    source(&node, "s").await;
+    // This flushes both streams.
+    create(&node, "first", fork_of("s", None, 30_000)).await.unwrap();
+    let forks = ["a", "b", "c"].map(|name| create(&node, name, fork_of("s", None, 30_000)));
+    let refusals: Vec<_> = join_all(forks)
+        .await
+        .into_iter()
+        .filter_map(Result::err)
+        .collect();
+    assert_eq!(refusals, [Some(ErrorCode::QuotaExhausted); 2]);
 }

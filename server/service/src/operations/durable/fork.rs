@@ -16,7 +16,7 @@ use millrace_api::proto::{AppendRecord, SequencedRecord};
 use millrace_metadata::command::{AbandonImport, FORK_DEPTH_MAX, FinishFork};
 use millrace_metadata::query::{ChainLink, ForkRequest};
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::limits::{Limited, StorageRoom};
+use millrace_server_base::limits::{Limited, StorageClaim};
 use prost::encoding::message;
 
 use super::append::Target;
@@ -55,12 +55,8 @@ impl Fork {
         self.offset.map_or(source.state.end, |offset| offset.seq_num)
     }
 
-    fn check_size(&self, bytes: u64, room: Option<&StorageRoom>) -> Result<(), DurableError> {
-        if let Some(room) = room.filter(|room| bytes > room.bytes) {
-            return Err(room
-                .refuse("the fork's copy does not fit; delete or trim streams")
-                .into());
-        }
+    fn check_size(&self, bytes: u64, claim: &mut StorageClaim) -> Result<(), DurableError> {
+        claim.grow(bytes)?;
         if bytes <= self.bytes_max {
             return Ok(());
         }
@@ -150,26 +146,29 @@ impl Creation<'_> {
         }
     }
 
-    /// Refuses a fork that its limits do not allow now, before it has a row. Returns the room for its copy.
+    /// Refuses a fork that its limits do not allow now, before it has a row. Returns the storage claimed for its copy.
     async fn admit(
         &self,
         fork: &Fork,
         source: &mut Reader,
         own: Option<&AppendBatch>,
-    ) -> Result<Option<StorageRoom>, DurableError> {
+    ) -> Result<StorageClaim, DurableError> {
         let limited = self.limited.as_ref();
-        let room = limited.map_or(Ok(None), Limited::current_storage_room)?;
+        let mut claim = limited
+            .map(Limited::claim_storage)
+            .transpose()?
+            .unwrap_or_default();
         // Not their sum: a flush in between could count records twice.
         let bytes = self
             .flushed_size(fork, source)?
             .max(self.unflushed_size(fork, source).await);
-        fork.check_size(bytes.max(fork.point(source) - source.start), room.as_ref())?;
+        fork.check_size(bytes.max(fork.point(source) - source.start), &mut claim)?;
         if let Some(limited) = limited {
             limited.may_append(APPEND_BYTES as u64)?;
             // Dropping the charge gives it back.
             own.map(|batch| limited.append(batch)).transpose()?;
         }
-        Ok(room)
+        Ok(claim)
     }
 
     /// Counts the unflushed records if all of them would be copied. A source that does not answer fails the copy.
@@ -223,7 +222,7 @@ impl Creation<'_> {
             self.put.closes,
             Conditions::default(),
         )?;
-        let room = self.admit(fork, source, own.as_ref()).await?;
+        let mut claim = self.admit(fork, source, own.as_ref()).await?;
         let mut command = self.command(replaces).await?;
         command.settings.content_type = inherited.content_type;
         command.settings.expiry = self.put.expiry.or(inherited.expiry);
@@ -249,7 +248,7 @@ impl Creation<'_> {
             let prefix = tokio::select! {
                 biased;
                 why = ctx.caller.ending() => return Err(why.into()),
-                prefix = self.copy(fork, source, &ctx, room.as_ref()) => prefix?,
+                prefix = self.copy(fork, source, &ctx, &mut claim) => prefix?,
             };
             let tail = prefix.tail + own.as_ref().map_or(0, |batch| batch.len() as u64);
             if let Some(batch) = own {
@@ -275,6 +274,7 @@ impl Creation<'_> {
             .await
             .map_err(|error| self.explain_failure(source_id, error))?;
         unfinished.stream = None;
+        claim.stored();
         if let Some(settings) = &mut record.durable {
             settings.tags.inherited = tags;
         }
@@ -290,7 +290,7 @@ impl Creation<'_> {
         fork: &Fork,
         source: &mut Reader,
         ctx: &RequestContext,
-        room: Option<&StorageRoom>,
+        claim: &mut StorageClaim,
     ) -> Result<Prefix, DurableError> {
         let mut prefix = Prefix {
             point: fork.point(source),
@@ -307,7 +307,7 @@ impl Creation<'_> {
                 page => page?,
             };
             page.records.into_iter().for_each(|record| prefix.push(record));
-            fork.check_size(prefix.metered_bytes, room)?;
+            fork.check_size(prefix.metered_bytes, claim)?;
             if page.is_up_to_date && !prefix.is_complete() {
                 return Err(sub_offset_beyond_end());
             }
