@@ -26,7 +26,7 @@ use millrace_server_base::rpc::output::{Broken, Output};
 use millrace_server_base::rpc::queue::{Receiver, SendPermit, Sender, queue};
 use millrace_server_channel::admission::Cost;
 use millrace_server_channel::message::AppendAck;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::access::Access;
 use crate::operations::{AppendSession, PendingAck, SESSION_WINDOW, SessionInput};
@@ -95,8 +95,15 @@ async fn take_inputs<P: Protocol>(
 ) {
     let ended = pin!(frontend.ended());
     let mut ended = rare(ended);
+    // Boxed, so that the many sessions that wait for an input have no room for it.
+    if let Err(refusal) = Box::pin(wait_for_rates(session, &mut ended)).await {
+        if let Ok(room) = owed.room().await {
+            room.send(Owed::Failed(refusal.into()));
+        }
+        return;
+    }
     while let Ok(room) = owed.room().await {
-        let submitted = match next_input(&mut ended, protocol).await {
+        let submitted = match next_input(&mut ended, session, protocol).await {
             Ok(None) => return,
             // Boxed, so that the many sessions that wait for an input have no room for it.
             Ok(Some(first)) => Box::pin(submit_received(
@@ -107,6 +114,17 @@ async fn take_inputs<P: Protocol>(
         if let Err(failure) = submitted.await {
             return room.send(Owed::Failed(failure));
         }
+    }
+}
+
+/// Without this, a client over its rate could have a batch decoded for each session that it opens.
+async fn wait_for_rates(
+    session: &AppendSession,
+    ended: impl Future<Output = ServiceError>,
+) -> Result<(), ServiceError> {
+    match session.first_delay()? {
+        Some(delay) => timeout(delay, ended).await.map_or(Ok(()), Err),
+        None => Ok(()),
     }
 }
 
@@ -128,7 +146,10 @@ async fn submit_received<P: Protocol>(
                 inputs.push(input);
             }
             Ok(None) => break,
-            Err(failure) => decoded = Err(failure),
+            Err(failure) => {
+                session.charge_malformed();
+                decoded = Err(failure);
+            }
         }
     }
     loop {
@@ -149,12 +170,13 @@ async fn submit_received<P: Protocol>(
 /// The next input, or the failure that ends the session, which may come from outside.
 async fn next_input<P: Protocol>(
     ended: impl Future<Output = ServiceError>,
+    session: &AppendSession,
     protocol: &mut P,
 ) -> Result<Option<SessionInput>, P::Failure> {
     tokio::select! {
         biased;
         why = ended => Err(why.into()),
-        input = protocol.next() => input,
+        input = protocol.next() => input.inspect_err(|_| session.charge_malformed()),
     }
 }
 
