@@ -84,10 +84,17 @@ pub fn write_batch<'a>(
 ) -> Result<(), ScanError> {
     let start = out.len();
     out.extend_from_slice(batch_head(id).as_bytes());
-    if let Err(error) = json::write_read_batch(out, encoded, tail, format) {
-        out.truncate(start);
-        return Err(error);
-    }
+    write_batch_data(out, encoded, tail, format).inspect_err(|_| out.truncate(start))
+}
+
+/// Appends the rest of a `batch` event after its [head](batch_head). It is the same for all readers.
+pub fn write_batch_data<'a>(
+    out: &mut Vec<u8>,
+    encoded: impl IntoIterator<Item = &'a [u8]>,
+    tail: Option<StreamPosition>,
+    format: Format,
+) -> Result<(), ScanError> {
+    json::write_read_batch(out, encoded, tail, format)?;
     out.extend_from_slice(b"\n\n");
     Ok(())
 }

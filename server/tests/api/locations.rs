@@ -328,7 +328,10 @@ async fn outlast_grace(auth: fn(&mut Settings)) {
             .refused("unavailable")
             .contains("home-grace")
     );
-    api.refuses_records("unavailable").await;
+    // The SDKs' transports also check that it is marked as in doubt.
+    for transport in [api.transport, Transport::Client, Transport::S2Sdk] {
+        api.over(transport).refuses_records("unavailable").await;
+    }
 }
 
 #[tokio::test]

@@ -26,7 +26,8 @@ pub use {
     self::node::{Running, http_get, settings},
     self::paused::env,
     self::records::{
-        batch, batch_of, batch_with, bodies, decode, from_start, internal, read_once, read_request, stream,
+        Submit, batch, batch_of, batch_with, bodies, decode, from_start, internal, read_once, read_request,
+        stream,
     },
     self::stores::{OneStore, Stored, copy_dir, with_faults, with_files, with_store},
     self::thread::TestNode,

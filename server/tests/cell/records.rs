@@ -10,7 +10,9 @@ use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_server_base::error::ServiceError;
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::operations::types::RecordBatch;
-use millrace_server_service::operations::{Frontend, Rendering};
+use millrace_server_service::operations::{
+    AppendSession, Frontend, PendingAck, Rendering, SessionInput, Writer,
+};
 use millrace_testkit::wait::PATIENCE;
 use prost::Message;
 use tokio::time::timeout;
@@ -40,6 +42,40 @@ pub fn batch_with(change: impl FnOnce(&mut AppendInput)) -> AppendBatch {
     };
     change(&mut input);
     AppendBatch::from_proto(input).expect("a valid batch")
+}
+
+/// Submits one batch to a session.
+pub trait Submit {
+    async fn submit(&self, batch: AppendBatch) -> Result<PendingAck, ServiceError>;
+
+    async fn submit_numbered(
+        &self,
+        writer: &Writer,
+        batch: AppendBatch,
+        number: u64,
+    ) -> Result<PendingAck, ServiceError>;
+}
+
+impl Submit for AppendSession {
+    async fn submit(&self, batch: AppendBatch) -> Result<PendingAck, ServiceError> {
+        Ok(self
+            .submit_group(&mut vec![SessionInput { batch, number: None }])
+            .await?
+            .remove(0))
+    }
+
+    async fn submit_numbered(
+        &self,
+        writer: &Writer,
+        batch: AppendBatch,
+        number: u64,
+    ) -> Result<PendingAck, ServiceError> {
+        let number = Some(writer.input(number, 0));
+        Ok(self
+            .submit_group(&mut vec![SessionInput { batch, number }])
+            .await?
+            .remove(0))
+    }
 }
 
 pub fn read_request(start: ReadStart) -> ReadRequest {

@@ -10,7 +10,7 @@ use millrace_server_service::operations::ReadSession;
 use millrace_server_service::operations::types::ReadEvent;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, eventually, internal, stream};
 
 /// Long enough for an answer that is due at once, if it were given.
 const A_WHILE: Duration = Duration::from_millis(300);

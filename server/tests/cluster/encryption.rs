@@ -12,7 +12,7 @@ use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::types::CreateBasin;
 use millrace_server_service::operations::{Rendering, Writer};
 
-use crate::cell::{Cell, batch, decode, from_start, internal, stream};
+use crate::cell::{Cell, Submit, batch, decode, from_start, internal, stream};
 
 /// A request to the node with a key of this byte.
 async fn with_key(cell: &Cell, node: usize, byte: u8) -> Access {
@@ -46,7 +46,7 @@ async fn send(
     let mut starts = Vec::new();
     for number in numbers {
         let batch = batch(&format!("input {number}"));
-        let ack = session.submit_numbered(&writer, batch, number, 0).await.unwrap();
+        let ack = session.submit_numbered(&writer, batch, number).await.unwrap();
         starts.push(ack.wait().await.unwrap().start.seq_num);
     }
     starts

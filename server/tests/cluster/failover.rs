@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 
-use crate::cell::{Cell, PATIENCE, batch, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, internal, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_stop_loses_nothing_and_sessions_go_on() {

@@ -12,7 +12,7 @@ use millrace_server_service::operations::types::ReadEvent;
 use millrace_testkit::http_client;
 use millrace_wal::fault::{Op, Rule};
 
-use crate::cell::{Cell, PATIENCE, batch, batch_with, from_start, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, batch_with, from_start, internal, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_answers_for_every_stream() {

@@ -10,7 +10,7 @@ use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cell::{Cell, batch_with, eventually, from_start, internal, stream};
+use crate::cell::{Cell, Submit, batch_with, eventually, from_start, internal, stream};
 
 const START: u64 = 1 << 40;
 

@@ -16,7 +16,7 @@ use millrace_server_node::config::{CLUSTER_NAME_DEFAULT, Role, Settings};
 use millrace_server_service::operations::types::ReadEvent;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, batch_with, decode, eventually, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, batch_with, decode, eventually, internal, stream};
 
 const MOVES: usize = 20;
 /// Inputs of the session that may wait for their acknowledgements.

@@ -12,7 +12,7 @@ use millrace_server_service::operations::{AppendSession, PendingAck};
 use millrace_wal::fault::{Fault, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, eventually, internal, stream};
 
 /// A stream with one record, its owner, and a channel of another node.
 struct Placed {

@@ -25,7 +25,7 @@ use millrace_wal::{ChunkId, FrameKind, ReadRange};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, internal};
+use crate::cell::{Cell, PATIENCE, Submit, batch, eventually, internal};
 
 /// Records of somebody else, of which one is enough for a flush.
 const LARGE: usize = 20 << 10;

@@ -18,7 +18,7 @@ use millrace_wal::fault::{Fault, Rule};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, express, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, eventually, express, internal, stream};
 use crate::moves::{follow, write, write_steadily};
 
 fn records(cell: &Cell) -> Vec<ChannelRecord> {

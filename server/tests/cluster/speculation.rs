@@ -13,7 +13,7 @@ use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, Target, batch, eventually, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, Target, batch, eventually, internal, stream};
 
 /// A stream with one unflushed record on node `a`, and a channel of node `b`, which does not lead. Clients use the third node.
 struct Stage {

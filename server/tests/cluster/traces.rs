@@ -11,7 +11,7 @@ use opentelemetry::trace::{
     FutureExt, SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState,
 };
 
-use crate::cell::{Cell, Running, batch, env, eventually, free_ports, stream};
+use crate::cell::{Cell, Running, Submit, batch, env, eventually, free_ports, stream};
 
 /// The client's own span.
 const CALLER: u64 = 0xca11;

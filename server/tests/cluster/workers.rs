@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::cell::{
-    Cell, Guest, PATIENCE, Running, Target, Wire, World, batch, copy_dir, env, eventually, express, http_get,
-    internal, stream,
+    Cell, Guest, PATIENCE, Running, Submit, Target, Wire, World, batch, copy_dir, env, eventually, express,
+    http_get, internal, stream,
 };
 
 /// The machine of a worker that wants one channel and runs every task.

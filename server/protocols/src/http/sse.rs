@@ -4,7 +4,7 @@ use axum::extract::Query;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use millrace_api::json::{self, Format};
+use millrace_api::json::Format;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::{ReadRequest, ReadStart};
@@ -168,8 +168,7 @@ impl Encode for Events {
 
     fn encode_shared(&mut self, batch: RecordBatch) -> Result<Vec<Bytes>, ServiceError> {
         let mut out = Vec::with_capacity(json_capacity(&batch));
-        json::write_read_batch(&mut out, parts(&batch), batch.tail, self.format)?;
-        out.extend_from_slice(b"\n\n");
+        sse::write_batch_data(&mut out, parts(&batch), batch.tail, self.format)?;
         out.shrink_to_fit();
         Ok(vec![out.into()])
     }
@@ -228,4 +227,37 @@ fn failed(error: &ServiceError) -> Bytes {
     let mut out = Vec::new();
     sse::write_error(&mut out, &error_body(error));
     out.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_event_has_the_id_that_the_session_would_write_itself() {
+        let mut alone = Events::new(Format::Raw, Some("9,4,70".parse().unwrap()));
+        alone.stream_tag = Some(77);
+        let mut follower = alone;
+        for (last_seq_num, count, metered_bytes, id) in
+            [(12, 3, 30, "12,7,100,s77"), (14, 2, 21, "14,9,121,s77")]
+        {
+            let batch = || RecordBatch {
+                count,
+                metered_bytes,
+                last_seq_num,
+                tail: Some(StreamPosition::new(last_seq_num + 1, 5)),
+                ..RecordBatch::default()
+            };
+            let shared = SharedBatch {
+                chunks: Events::new(Format::Raw, None).encode_shared(batch()).unwrap(),
+                count,
+                metered_bytes,
+                last_seq_num,
+            };
+            let head = follower.prefix(&shared).unwrap();
+            assert_eq!(head, format!("event: batch\nid: {id}\ndata: "));
+            let own = alone.encode(ReadEvent::Batch(batch())).unwrap();
+            assert_eq!([head, shared.chunks.concat().into()].concat(), own.concat());
+        }
+    }
 }

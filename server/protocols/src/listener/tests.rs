@@ -62,6 +62,16 @@ fn router() -> Router {
         )
         .route("/never", get(std::future::pending::<()>))
         .route("/pieces", get(|| async { pieces() }))
+        .route(
+            "/events",
+            get(|| async {
+                let pieces = ["id: 1\ndata: ", "x\n\n", ":\n\n"].map(Ok::<_, Infallible>);
+                (
+                    [("content-type", "text/event-stream")],
+                    Body::from_stream(futures::stream::iter(pieces)),
+                )
+            }),
+        )
 }
 
 fn pieces() -> Body {
@@ -133,6 +143,14 @@ async fn long_pieces_that_are_ready_leave_in_one_frame() {
     let mut response = client.get(served.url("/pieces")).send().await.unwrap();
     let first = response.chunk().await.unwrap().unwrap();
     assert_eq!(first.len(), 4 * 40_000);
+}
+
+#[tokio::test]
+async fn the_short_pieces_of_an_event_leave_in_one_frame() {
+    let served = serve_default().await;
+    let client = http_client::builder().http2_prior_knowledge().build().unwrap();
+    let mut response = client.get(served.url("/events")).send().await.unwrap();
+    assert_eq!(response.chunk().await.unwrap().unwrap(), "id: 1\ndata: x\n\n");
 }
 
 #[tokio::test]

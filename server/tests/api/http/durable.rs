@@ -433,10 +433,10 @@ async fn shared_caches_may_keep_a_long_poll_only_without_credentials() {
     }
     let api = Api::new().await;
     let url = poll(&api).await;
-    assert_eq!(
-        get(&api, &url).await.header("cache-control"),
-        Some("public, max-age=60")
-    );
+    let public = get(&api, &url).await;
+    assert_eq!(public.header("cache-control"), Some("public, max-age=60"));
+    let varies = public.header("vary").unwrap().to_ascii_lowercase();
+    assert!(varies.contains("authorization"), "{varies}");
     let gated = send(
         &api,
         &format!("GET {url}"),

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use crate::http::access_tokens::{node, operator_of};
-use crate::http::support::{Api, PATIENCE, Reply, TestNode, open};
+use crate::http::support::{Api, PATIENCE, Reply, TestNode, events_through, open};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -198,4 +198,51 @@ async fn followers_hold_nothing_at_the_tail_and_a_shared_batch_once() {
         assert_eq!(follower.records().await.len(), 1);
     }
     until_held(&node, &operator, "responses", |bytes| bytes == 0).await;
+}
+
+#[tokio::test]
+async fn followers_of_server_sent_events_share_their_encoding_in_both_protocols() {
+    let node = node(|_| {});
+    let operator = operator_of(&node).await;
+    let records = operator.stream().await;
+    let reader = over_h2(&operator, &issue(&operator, "reader", &["read"]).await);
+    let name = records
+        .trim_start_matches("/streams/")
+        .trim_end_matches("/records");
+    let durable = format!(
+        "{}/b/{}/v1/stream/{name}?offset=now&live=sse",
+        node.url(),
+        reader.basin
+    );
+    let s2 = format!("{}{records}?tail_offset=0", reader.base);
+    for (url, at_tail, data) in [
+        (s2, "event: ping", "event: batch"),
+        (durable, "event: control", "event: data"),
+    ] {
+        let mut followers = Vec::new();
+        for _ in 0..50 {
+            let request = reader.client.get(&url).header("s2-basin", &reader.basin);
+            let mut follower = request
+                .header("accept", "text/event-stream")
+                .send()
+                .await
+                .unwrap();
+            events_through(&mut follower, at_tail).await;
+            followers.push(follower);
+        }
+        operator.append(&records, &[&"x".repeat(1_000_000)]).await;
+        for follower in &mut followers {
+            while !follower
+                .chunk()
+                .await
+                .unwrap()
+                .unwrap()
+                .starts_with(data.as_bytes())
+            {}
+        }
+        // One that was just sending a heartbeat reads by itself.
+        assert!(held(&node, &operator, "responses").await < 40 * MIB, "{url}");
+        drop(followers);
+        until_held(&node, &operator, "responses", |bytes| bytes == 0).await;
+    }
 }

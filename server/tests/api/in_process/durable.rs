@@ -286,3 +286,22 @@ async fn concurrent_forks_do_not_overshoot_the_storage_limit() {
         .collect();
     assert_eq!(refusals, [Some(ErrorCode::QuotaExhausted); 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_http_1_0_read_that_takes_too_long_to_measure_is_whole() {
+    // Its five pages take about six seconds each.
+    let (node, _file) = limited("[streams.'*']\nread-bytes = 2000").await;
+    let messages = serde_json::to_string(&Vec::from_iter(0..4500)).unwrap();
+    let json = Put {
+        body: messages.clone().into(),
+        content_type: Some(ContentType::new("application/json").unwrap()),
+        ..put("")
+    };
+    create(&node, "s", json).await.unwrap();
+    let (status, body) = http_get(node.http, &format!("/b/{}/v1/stream/s", node.basin), None).await;
+    assert!(
+        status == 200 && body == messages,
+        "{status}, {} bytes",
+        body.len()
+    );
+}

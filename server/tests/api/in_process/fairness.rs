@@ -2,10 +2,11 @@
 
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
+use millrace_server_service::operations::SessionInput;
 use millrace_wal::fault::{Gate, Op, Rule};
 use tokio::time::timeout;
 
-use crate::cell::{PATIENCE, batch_of, internal, stream};
+use crate::cell::{PATIENCE, Running, Submit, batch_of, env, internal, stream};
 use crate::in_process::zones::Zones;
 
 const CHUNK_BYTES: usize = 128 << 10;
@@ -69,4 +70,25 @@ async fn a_quiet_stream_waits_for_one_chunk_of_busy_ones_and_none_overtakes_itse
     for (pending, due) in others.into_iter().zip([1, 2, 3, 1, 2]) {
         assert_eq!(pending.wait().await.unwrap().start.seq_num, due);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_submits_at_most_32_kib_as_one_group() {
+    let node = Running::in_memory(env(), |_| {}).await;
+    let name = stream("s");
+    node.create(&name).await.unwrap();
+    let session = node
+        .frontend
+        .append_session(internal(), &node.basin, &name)
+        .await
+        .unwrap();
+    let input = |_| SessionInput {
+        batch: batch_of(&[&[0; 1024]]),
+        number: None,
+    };
+    let group = session
+        .submit_group(&mut (0..64).map(input).collect())
+        .await
+        .unwrap();
+    assert!((2..32).contains(&group.len()), "{}", group.len());
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use tokio::time::sleep;
 
-use crate::cell::{Running, batch_of, env, internal, stream};
+use crate::cell::{Running, Submit, batch_of, env, internal, stream};
 
 /// Much more at once than a channel lets wait for a flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

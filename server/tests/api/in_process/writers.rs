@@ -4,7 +4,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_channel::message::AppendAck;
 use millrace_server_service::operations::Writer;
 
-use crate::cell::{Running, batch, env, eventually, internal, stream};
+use crate::cell::{Running, Submit, batch, env, eventually, internal, stream};
 use crate::in_process::segments::{hasty, settled};
 
 /// Sends inputs `numbers` in a new session of the writer; where each stands.
@@ -21,7 +21,7 @@ async fn send(
     let mut pending = Vec::new();
     for number in numbers {
         let batch = batch(&number.to_string());
-        pending.push(session.submit_numbered(&writer, batch, number, 0).await?);
+        pending.push(session.submit_numbered(&writer, batch, number).await?);
     }
     let mut acks = Vec::new();
     for ack in pending {

@@ -21,7 +21,7 @@ use super::{Call, Caller, List, Refusal, Result};
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         let is_unavailable = matches!(&error, Error::Server(it) if it.code == "unavailable");
-        assert!(is_unavailable || !error.may_have_happened(), "{error:?}");
+        assert_eq!(error.may_have_happened(), is_unavailable, "{error:?}");
         match error {
             Error::SeqNumMismatch { next } => Self::SeqNumMismatch(next),
             Error::FencingTokenMismatch { in_force } => Self::FencingTokenMismatch(in_force.to_string()),

@@ -27,7 +27,7 @@ impl From<RequestError> for Refusal {
         let server = error.server_error().unwrap_or_else(|| panic!("{error:?}"));
         let expected = mapping(&server.code, &server.message);
         assert!(
-            server.known_code().is_some() && (error.has_no_side_effects() || server.code == "unavailable"),
+            server.known_code().is_some() && error.has_no_side_effects() == (server.code != "unavailable"),
             "{error:?}"
         );
         assert_eq!(

@@ -343,7 +343,8 @@ impl<'a> Delivery<'a> {
         if answer.as_ref().is_err_and(ServiceError::may_have_happened) {
             (self.is_in_doubt, self.target, self.writer) = (true, Target::Only(stream), writer);
             let version = frontend.meta.version();
-            self.conditions.is_resent = version.is_ok_and(|it| it.has(Feature::MarkedResends));
+            self.conditions.is_resent =
+                self.conditions.producer.is_some() && version.is_ok_and(|it| it.has(Feature::MarkedResends));
         }
         let answer = answer?;
         if let Some(mut next) = writer.filter(|_| !self.is_in_doubt) {

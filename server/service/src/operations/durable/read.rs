@@ -52,6 +52,23 @@ pub struct Page {
 }
 
 impl Page {
+    /// The page for all followers at `start`, if the batch leads from there to the tail of an open stream.
+    fn shared(batch: RecordBatch, start: SeqNum) -> Option<Self> {
+        let tail = batch.tail?;
+        let records = decode(batch).ok()?;
+        // A trim leaves a gap, and a command may close the stream.
+        if records.first()?.seq_num != start || !records.iter().all(is_data) {
+            return None;
+        }
+        Some(Self {
+            records,
+            next: tail.seq_num,
+            is_up_to_date: true,
+            is_closed: false,
+            timestamp: tail.timestamp,
+        })
+    }
+
     pub fn first_timestamp(&self) -> Option<Timestamp> {
         self.records.first().map(|record| record.timestamp)
     }
@@ -216,22 +233,7 @@ impl Reader {
         {
             return Poll::Ready(None);
         }
-        let encode = |batch: RecordBatch| {
-            let tail = batch.tail?;
-            let records = decode(batch).ok()?;
-            // A trim leaves a gap, and a command may close the stream.
-            if records.first()?.seq_num != start || !records.iter().all(is_data) {
-                return None;
-            }
-            let page = Page {
-                records,
-                next: tail.seq_num,
-                is_up_to_date: true,
-                is_closed: false,
-                timestamp: tail.timestamp,
-            };
-            Some(vec![encode(&page)?])
-        };
+        let encode = |batch: RecordBatch| Some(vec![encode(&Page::shared(batch, start)?)?]);
         let mut page = None;
         let deliver = |batch: &SharedBatch| page = Some((batch.chunks[0].clone(), batch.last_seq_num + 1));
         ready!(self.session.poll_at_tail(cx, form, encode, deliver));
@@ -266,5 +268,41 @@ impl Reader {
             hash.update(number.to_be_bytes());
         }
         format!("\"{:.32x}\"", hash.finalize())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::position::StreamPosition;
+    use millrace_api::proto::Header;
+
+    use super::*;
+
+    #[test]
+    fn a_page_is_shared_only_if_it_has_data_from_the_start_to_the_tail() {
+        // Records 7 and 8. A header without a name makes the second one a command.
+        let next = |start, headers: Vec<Header>, tail| {
+            let record = |seq_num, headers| SequencedRecord {
+                seq_num,
+                headers,
+                ..SequencedRecord::default()
+            };
+            let records = vec![record(7, Vec::new()), record(8, headers)];
+            let parts = vec![ReadBatch { records, tail: None }.encode_to_vec().into()];
+            Page::shared(
+                RecordBatch {
+                    parts,
+                    tail,
+                    ..RecordBatch::default()
+                },
+                start,
+            )
+            .map(|page| page.next)
+        };
+        let tail = Some(StreamPosition::new(9, 0));
+        assert_eq!(next(7, Vec::new(), tail), Some(9));
+        assert_eq!(next(6, Vec::new(), tail), None, "record 6 was trimmed");
+        assert_eq!(next(7, vec![Header::default()], tail), None, "it may be closed");
+        assert_eq!(next(7, Vec::new(), None), None, "it is not up to date");
     }
 }

@@ -136,7 +136,11 @@ mod tests {
                 Some(batch.parts)
             });
             let written = written.expect("there are records");
-            assert_eq!((written.batches.len(), written.end), (2, 13));
+            let batches = written.batches.iter();
+            let ids: Vec<_> = batches
+                .map(|it| (it.last_seq_num, it.count, it.metered_bytes))
+                .collect();
+            assert_eq!((ids, written.end), (vec![(9, 3, 200), (12, 1, 100)], 13));
         }
         // What lay between was trimmed: no event has a gap. The tail comes with the record before it.
         let both = [Form::S2s, Form::Grpc].into_iter();

@@ -239,34 +239,12 @@ impl AppendSession {
             .trace("append", parent, (&shared.basin, &shared.name))
     }
 
-    /// Submits a group of one batch. Acks are to be awaited one after the other, in the order of submission.
-    pub async fn submit(&self, batch: AppendBatch) -> Result<PendingAck, ServiceError> {
-        Ok(self
-            .submit_group(&mut vec![SessionInput { batch, number: None }])
-            .await?
-            .remove(0))
-    }
-
-    /// The same for an [input of a writer](Writer::input).
-    pub async fn submit_numbered(
-        &self,
-        writer: &Writer,
-        batch: AppendBatch,
-        number: u64,
-        acked_through: u64,
-    ) -> Result<PendingAck, ServiceError> {
-        let number = Some(writer.input(number, acked_through));
-        Ok(self
-            .submit_group(&mut vec![SessionInput { batch, number }])
-            .await?
-            .remove(0))
-    }
-
     /// Waits for room, then hands over the first input, in a group with as many of the next as need no checks of their own.
     /// They are removed from `inputs`. An error concerns the first, and means that none was handed over.
     ///
-    /// Not cancel safe: a cancelled call may have handed inputs over.
-    pub(crate) async fn submit_group(
+    /// Not cancel safe: a cancelled call may have handed inputs over. Acknowledgements are to be awaited one after the
+    /// other, in the order of submission.
+    pub async fn submit_group(
         &self,
         inputs: &mut Vec<SessionInput>,
     ) -> Result<Vec<PendingAck>, ServiceError> {
