@@ -176,12 +176,6 @@ impl Limited {
         })
     }
 
-    /// The same as of the last flush.
-    pub fn current_storage_room(&self) -> Result<Option<StorageRoom>, ServiceError> {
-        self.names().for_each(|named| *named.stored.lock() = None);
-        self.storage_room()
-    }
-
     /// An empty claim on all storage limits.
     pub fn claim_storage(&self) -> Result<StorageClaim, ServiceError> {
         StorageClaim::new(&self.0.limits, self.names())
