@@ -1,6 +1,6 @@
 //! Creates watches, and keeps the rows that lead from a stream's name to its watches.
 
-use millrace_api::config::{StreamConfig, TimestampingMode};
+use millrace_api::config::StreamConfig;
 use millrace_api::durable::{ContentType, Tags};
 
 use super::{Outcome, basin, legacy_watches, outbox, quotas, stream};
@@ -70,21 +70,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
 
 /// [`Watch::config`], unless the request contradicts a fixed value.
 pub fn checked_config(requested: StreamConfig) -> Outcome<StreamConfig> {
-    let why = if requested
-        .delete_on_empty_min_age_secs
-        .is_some_and(|secs| secs > 0)
-    {
-        "a watch cannot have delete-on-empty"
-    } else if requested
-        .timestamping_mode
-        .is_some_and(|mode| mode != TimestampingMode::Arrival)
-        || requested.timestamping_uncapped == Some(true)
-    {
-        "a watch always has arrival timestamps"
-    } else {
-        return Ok(Watch::config(requested));
-    };
-    Err(Refused::Invalid(why.into()).into())
+    Ok(Watch::checked_config(requested).map_err(|why| Refused::Invalid(why.into()))?)
 }
 
 fn must_have_place(txn: &Txn<'_>, pools: Vec<Pool>, watch: &Watch) -> Outcome<()> {

@@ -54,6 +54,24 @@ impl Watch {
         }
     }
 
+    /// [`Self::config`], unless the request contradicts a fixed value.
+    pub fn checked_config(requested: StreamConfig) -> Result<StreamConfig, &'static str> {
+        if requested
+            .delete_on_empty_min_age_secs
+            .is_some_and(|secs| secs > 0)
+        {
+            Err("a watch cannot have delete-on-empty")
+        } else if requested
+            .timestamping_mode
+            .is_some_and(|mode| mode != TimestampingMode::Arrival)
+            || requested.timestamping_uncapped == Some(true)
+        {
+            Err("a watch always has arrival timestamps")
+        } else {
+            Ok(Self::config(requested))
+        }
+    }
+
     /// Events are queued for all names that start with this, and [`Self::show`] checks the rest of a long prefix.
     pub fn indexed_prefix(&self) -> &[u8] {
         &self.spec.prefix.as_bytes()[..self.spec.prefix.len().min(INDEXED_PREFIX_MAX)]

@@ -122,8 +122,8 @@ pub struct Settings {
     /// TOML or JSON file of basins and streams to create or update at startup
     ///
     /// Applied at every start, before requests are served. Missing basins and streams are created, differing
-    /// configurations are replaced, and anything not in the file is left unchanged. If an entry is rejected,
-    /// startup fails and earlier changes remain.
+    /// configurations are replaced, and anything not in the file is left unchanged. A mistake in the file
+    /// fails startup. An entry that is refused for another reason is logged, and retried while the node serves.
     #[arg(long, value_name = "FILE", env = "MILLRACE_INIT_FILE", help_heading = "Storage")]
     pub init_file: Option<PathBuf>,
 

@@ -1,6 +1,5 @@
 //! What a start and a stop do for the audit log.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
 use millrace_server_base::shared_settings::Keep;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
-use millrace_server_service::audit::{Actor, Audit, Run, Subject, Writer};
+use millrace_server_service::audit::{Actor, Audit, AuditError, Run, Subject, Writer};
 use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -20,8 +19,10 @@ use tokio_util::sync::CancellationToken;
 use super::{Components, NodeContext, NodeError};
 use crate::security::Follower;
 
+/// How long a start waits for the audit log, in an account and otherwise. It then serves, and queues the events.
 const HOME_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its events, before it drains and again after its last request.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const GAPS_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,10 +78,27 @@ pub(super) struct PendingLog {
 }
 
 impl PendingLog {
-    /// A new basin needs the account's home, which may be down, or need this node to serve.
+    /// Retries until the log exists, for example while its basin or stream is being deleted. Fails only if the name
+    /// belongs to another basin.
+    async fn open(&self, frontend: &Frontend, retention: Option<Keep>) -> Result<(), AuditError> {
+        let mut has_warned = false;
+        loop {
+            match self.writer.prepare(frontend, retention).await {
+                Err(error @ AuditError::Failed { .. }) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "cannot open the audit log yet; will retry");
+                    }
+                }
+                done => return done,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// The obstacle may pass only once this node serves: the account's home may need it, or forks may hold the name.
     async fn open_later(self, frontend: Arc<Frontend>, retention: Option<Keep>, stop: CancellationToken) {
-        tracing::warn!(basin = %self.basin, "the audit basin is not created yet; queueing its events and retrying");
-        match self.writer.prepare(&frontend, retention).await {
+        tracing::warn!(basin = %self.basin, "the audit log is not created yet; queueing its events and retrying");
+        match self.open(&frontend, retention).await {
             Ok(()) => self.writer.run(frontend, stop).await,
             Err(error) => {
                 tracing::error!(%error, "failed to open the audit log; its events are lost until a restart");
@@ -115,21 +133,26 @@ impl Components<'_> {
     ) -> Result<(), NodeError> {
         let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.channels);
         if let Some(log) = log {
-            wait_for_deletion(&context.meta, &log.basin, self.runner.run(self.deletion())).await?;
             let retention = match &security {
                 Some(security) => security.policy.audit_retention(&context.shared_settings)?,
                 None => context.config.audit_retention.map(Keep::Exactly),
             };
             let is_joined = matches!(context.clusters.account(), Ok(Some(_)));
+            // The background tasks have not started, and the log may wait for its name to be freed.
+            let deletion = async {
+                sleep(PAUSE).await;
+                self.runner.run(self.deletion()).await
+            };
             tokio::select! {
                 biased;
-                prepared = log.writer.prepare(frontend, retention) => {
-                    prepared?;
+                opened = log.open(frontend, retention) => {
+                    opened?;
                     tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
                 }
-                () = sleep(HOME_TIMEOUT), if is_joined => {
+                () = sleep(if is_joined { HOME_TIMEOUT } else { OPEN_TIMEOUT }) => {
                     tasks.spawn(log.open_later(frontend.clone(), retention, stop.clone()));
                 }
+                never = deletion => match never {},
             }
         }
         if let Some(security) = security {
@@ -168,33 +191,4 @@ async fn note_root_secret(audit: &Audit) {
     let _ = entry
         .around(std::future::ready(Ok::<(), ()>(())), |_| false)
         .await;
-}
-
-/// Waits while `basin` is being deleted. Does this node's share of that meanwhile: its background tasks have not started.
-async fn wait_for_deletion(
-    meta: &Meta,
-    basin: &BasinName,
-    deletion: impl Future<Output = Infallible>,
-) -> Result<(), MetaError> {
-    if !is_deleting(meta, basin)? {
-        return Ok(());
-    }
-    tracing::warn!(%basin, "not serving yet: the audit basin is being deleted; waiting to create it again");
-    tokio::select! {
-        biased;
-        deleted = deleted(meta, basin) => deleted,
-        never = deletion => match never {},
-    }
-}
-
-async fn deleted(meta: &Meta, basin: &BasinName) -> Result<(), MetaError> {
-    while is_deleting(meta, basin)? {
-        sleep(PAUSE).await;
-    }
-    Ok(())
-}
-
-fn is_deleting(meta: &Meta, basin: &BasinName) -> Result<bool, MetaError> {
-    let basin = meta.state().basin(basin)?;
-    Ok(basin.is_some_and(|basin| basin.deleted_at_ms.is_some()))
 }

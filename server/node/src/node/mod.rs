@@ -67,7 +67,7 @@ use self::channels::channel_failure;
 pub use self::check::check;
 use self::context::Components;
 pub(crate) use self::context::NodeContext;
-use self::init_file::{Declaration, InitError};
+use self::init_file::{Declaration, InitError, Pending};
 use self::membership::Membership;
 use self::port::Port;
 use self::storage::Storage;
@@ -362,10 +362,12 @@ impl Node {
         if let Some(path) = &config.init_file {
             let mut declaration = Declaration::read(path)?;
             declaration.drop_contested(&context.shared_settings, meta)?;
-            let deferred = declaration.take_deferred(&node.frontend).await;
-            tasks.spawn(deferred.apply_later(node.frontend.clone()));
-            let converged = declaration.apply(&node.frontend).await?;
-            tracing::info!(?converged, path = %path.display(), "applied the init file");
+            let mut pending = Pending::new(declaration, node.frontend.clone());
+            let applied = pending.apply_at_start().await;
+            tracing::info!(?applied, pending = pending.count(), path = %path.display(), "applied the init file");
+            if pending.count() > 0 {
+                node.runner.spawn(&mut tasks, pending);
+            }
         }
         if let Some(policy) = &policy {
             policy.record().await?;

@@ -15,7 +15,7 @@ use millrace_server_service::audit::{self, Audit};
 use millrace_server_service::auth::Tokens;
 use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Policy;
@@ -24,6 +24,8 @@ use super::Policy;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Before an audit basin is tried again that could not be used.
 const AUDIT_PAUSE: Duration = Duration::from_secs(60);
+/// How long a start waits for the cluster's audit log. Creating it may need the account's home.
+const AUDIT_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Follower {
     pub policy: Policy,
@@ -61,7 +63,9 @@ impl Follower {
             writers: JoinSet::new(),
             stop: stop.clone(),
         };
-        let pause = auditing.step().await;
+        let pause = timeout(AUDIT_START_TIMEOUT, auditing.step())
+            .await
+            .unwrap_or(INTERVAL);
         let mut enforcing = Enforcing {
             last: policy.own.clone(),
             policy: policy.clone(),

@@ -15,6 +15,7 @@ mod express;
 mod fairness;
 mod flood;
 mod in_store;
+mod init_file;
 mod live_read;
 mod logged;
 mod portions;

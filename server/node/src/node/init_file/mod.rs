@@ -1,8 +1,10 @@
 //! Basins and streams that a file declares: created where they are missing, converged where they differ. Nothing
 //! that the file does not name is touched.
+//!
+//! A mistake in the file fails [`Declaration::read`], before the node changes anything. No later error ends the start.
 
+mod apply;
 mod contested;
-mod deferred;
 mod spec;
 
 use std::path::{Path, PathBuf};
@@ -10,13 +12,9 @@ use std::path::{Path, PathBuf};
 use millrace_api::config::{BasinConfig, Named, StreamConfig};
 use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, InvalidName, StreamName};
-use millrace_server_base::error::ServiceError;
-use millrace_server_base::patience::retry;
 use millrace_server_base::text_file;
-use millrace_server_service::context::RequestContext;
-use millrace_server_service::operations::Frontend;
-use millrace_server_service::operations::types::{CreateBasin, ProvisionOutcome};
 
+pub(super) use self::apply::Pending;
 use self::spec::Spec;
 use crate::config::{ConfigError, parse_toml};
 
@@ -43,21 +41,11 @@ pub enum InitError {
     #[error("init file: {name:?}: {cause}")]
     Name { name: String, cause: InvalidName },
     #[error("init file: {name:?}: {cause}")]
-    Watch { name: String, cause: String },
+    Entry { name: String, cause: String },
     #[error("init file: missing key `basins` (found {0})")]
     NoBasins(String),
     #[error("init file: invalid retention_policy {0:?}: expected \"infinite\" or a duration such as \"7d\"")]
     Retention(String),
-    #[error("init file: {name}: {cause}")]
-    Refused { name: String, cause: ServiceError },
-}
-
-/// What applying a declaration did.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Converged {
-    pub created: usize,
-    pub updated: usize,
-    pub unchanged: usize,
 }
 
 impl Declaration {
@@ -77,91 +65,6 @@ impl Declaration {
             parse_toml(path, &text).map_err(InitError::Config)?
         };
         spec.check()
-    }
-
-    /// Makes it so. What was done before a failure stays done; applying again goes on.
-    pub async fn apply(self, frontend: &Frontend) -> Result<Converged, InitError> {
-        let ctx = RequestContext::internal();
-        let mut converged = Converged::default();
-        for basin in self.basins {
-            if frontend.audit().is_in(&basin.name) {
-                tracing::warn!(
-                    basin = %basin.name,
-                    "ignoring the init file's entry for the audit basin; to change its retention, set audit-retention"
-                );
-                continue;
-            }
-            let done = match basin.config {
-                Some(config) => {
-                    let request = CreateBasin {
-                        config,
-                        ..CreateBasin::default()
-                    };
-                    retry(|| frontend.ensure_basin(ctx, basin.name.clone(), request.clone())).await
-                }
-                None => retry(|| frontend.ensure_basin_exists(ctx, basin.name.clone(), None)).await,
-            };
-            converged.count(done.map_err(|cause| refused(&basin.name, cause))?.outcome);
-            for (name, config, watch) in basin.streams {
-                if watch.is_some()
-                    && !retry(|| frontend.watches_enabled())
-                        .await
-                        .map_err(|cause| refused(&name, cause))?
-                {
-                    tracing::warn!(
-                        basin = %basin.name,
-                        stream = %name,
-                        "skipping this watch of the init file; finalize the upgrade, then restart to create it"
-                    );
-                    continue;
-                }
-                let done = match watch {
-                    Some(watch) => {
-                        retry(|| {
-                            frontend.ensure_watch(
-                                ctx,
-                                &basin.name,
-                                name.clone(),
-                                config.clone(),
-                                watch.clone(),
-                            )
-                        })
-                        .await
-                    }
-                    None => {
-                        retry(|| frontend.ensure_stream(ctx, &basin.name, name.clone(), config.clone())).await
-                    }
-                };
-                if done.as_ref().is_err_and(ServiceError::is_importing) {
-                    tracing::warn!(
-                        basin = %basin.name,
-                        stream = %name,
-                        "skipping this stream of the init file because of an import; restart after the import to apply it"
-                    );
-                    continue;
-                }
-                let path = format!("{}/{name}", basin.name);
-                converged.count(done.map_err(|cause| refused(&path, cause))?.outcome);
-            }
-        }
-        Ok(converged)
-    }
-}
-
-impl Converged {
-    fn count(&mut self, outcome: ProvisionOutcome) {
-        *match outcome {
-            ProvisionOutcome::Created => &mut self.created,
-            ProvisionOutcome::Updated => &mut self.updated,
-            ProvisionOutcome::Noop => &mut self.unchanged,
-        } += 1;
-    }
-}
-
-fn refused(name: &str, cause: ServiceError) -> InitError {
-    InitError::Refused {
-        name: name.to_owned(),
-        cause,
     }
 }
 
@@ -273,5 +176,34 @@ mod tests {
         assert!(refused("[[basins]]\nname = 'My Basin'").contains("\"My Basin\""));
         assert!(in_basin(r#""config": {"stream_cipher": "rot13"}"#).contains("`rot13`"));
         assert!(refused("[[basin]]\nname = 'my-basin'").contains("missing key `basins` (found basin)"));
+    }
+
+    #[test]
+    fn an_entry_that_no_node_would_accept_is_refused_by_its_name() {
+        let watch = "watch = { prefix = 'a' }";
+        for (entry, why) in [
+            ("config = { retention_policy = '0s' }".to_owned(), "retention"),
+            (
+                "watch = { prefix = 'a', strip_prefix = 'b' }".to_owned(),
+                "strip_prefix",
+            ),
+            (
+                format!("{watch}\nconfig.delete_on_empty.min_age = '1h'"),
+                "delete-on-empty",
+            ),
+            (
+                format!("{watch}\nconfig.timestamping.uncapped = true"),
+                "timestamps",
+            ),
+        ] {
+            let text = format!("[[basins]]\nname = 'my-basin'\n[[basins.streams]]\nname = 'wrong'\n{entry}");
+            let error = read("init", text).unwrap_err();
+            assert!(error.contains("my-basin/wrong") && error.contains(why), "{error}");
+        }
+        let error = read("init", TOML.replace("10days", "0s")).unwrap_err();
+        assert!(
+            error.contains("my-basin") && error.contains("retention"),
+            "{error}"
+        );
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use millrace_api::config::{BasinConfig, Cipher, Named, RetentionPolicy, StreamConfig, TimestampingMode};
 use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, ClassName, InvalidName, StreamName};
+use millrace_metadata::record::watch::Watch;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -107,12 +108,10 @@ impl BasinSpec {
         let streams = self.streams.unwrap_or_default().into_iter();
         let streams = streams.map(|stream| {
             let config = stream.config.unwrap_or_default().check()?;
-            if let Some(Err(cause)) = stream.watch.as_ref().map(WatchSpec::validate) {
-                return Err(InitError::Watch {
-                    name: stream.name,
-                    cause,
-                });
-            }
+            validate(config.config, stream.watch.as_ref()).map_err(|cause| InitError::Entry {
+                name: format!("{name}/{}", stream.name),
+                cause,
+            })?;
             Ok((
                 StreamName::new(&stream.name).map_err(bad_name(&stream.name))?,
                 config,
@@ -120,6 +119,10 @@ impl BasinSpec {
             ))
         });
         let default = config.default_stream_config.unwrap_or_default().check()?;
+        validate(default.config, None).map_err(|cause| InitError::Entry {
+            name: name.to_string(),
+            cause,
+        })?;
         let config = BasinConfig {
             default_stream_config: default.config,
             stream_cipher: config.stream_cipher,
@@ -157,6 +160,16 @@ impl StreamSettings {
             class_name: self.storage_class.filter(|name| name.known().is_none()),
         })
     }
+}
+
+/// Refuses what the metadata would refuse in any state.
+fn validate(config: StreamConfig, watch: Option<&WatchSpec>) -> Result<(), String> {
+    config.validate().map_err(|error| error.to_string())?;
+    if let Some(watch) = watch {
+        watch.validate()?;
+        Watch::checked_config(config)?;
+    }
+    Ok(())
 }
 
 fn bad_name(name: &str) -> impl FnOnce(InvalidName) -> InitError {
