@@ -424,8 +424,22 @@ mod tests {
     fn a_status_of_unknown_origin_may_have_happened_unless_it_refuses() {
         let error = Error::from(Status::unavailable("proxy"));
         assert!(error.retryable() && error.may_have_happened() && error.blames_node());
-        let error = Error::from(Status::not_found("proxy"));
-        assert!(!error.retryable() && !error.may_have_happened());
+        use Code::*;
+        let refusals = [
+            InvalidArgument,
+            NotFound,
+            AlreadyExists,
+            PermissionDenied,
+            FailedPrecondition,
+            OutOfRange,
+            Unauthenticated,
+            Unimplemented,
+        ];
+        for code in (0..=16).map(Code::from_i32) {
+            let error = Error::from(Status::new(code, "proxy"));
+            assert_eq!(error.may_have_happened(), !refusals.contains(&code), "{code:?}");
+            assert!(error.may_have_happened() || !error.retryable(), "{code:?}");
+        }
     }
 
     #[test]
@@ -435,6 +449,17 @@ mod tests {
         let error = Error::from(status);
         assert!(matches!(error, Error::Unreachable(_)), "{error:?}");
         assert!(!error.may_have_happened());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_graceful_goaway_that_excludes_a_request_proves_that_it_was_not_applied() {
+        for (what, error, is_not_applied) in millrace_testkit::http2::failures().await {
+            assert_eq!(
+                from_transport(&error).may_have_happened(),
+                !is_not_applied,
+                "{what}"
+            );
+        }
     }
 
     #[test]

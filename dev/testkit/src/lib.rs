@@ -4,6 +4,7 @@
 
 pub mod codecs;
 pub mod collector;
+pub mod http2;
 pub mod http_client;
 pub mod known;
 pub mod linear;

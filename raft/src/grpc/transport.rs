@@ -260,3 +260,34 @@ fn not_answered(status: &Status) -> TransportError {
         _ => TransportError::Failed(format!("{:?}: {}", status.code(), status.message())),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_in_doubt_unless_it_was_never_sent_or_the_peer_refused_it() {
+        let is_in_doubt = |status: Status| matches!(not_answered(&status), TransportError::Failed(_));
+        for (lost, expected) in [
+            (Lost::NotSent("why".into()), false),
+            (Lost::TlsHandshake("why".into()), false),
+            (Lost::ClosedEarly("why".into()), false),
+            (Lost::Sent("why".into()), true),
+        ] {
+            let status = Status::from_error(Box::new(lost.clone()));
+            assert_eq!(is_in_doubt(status), expected, "{lost:?}");
+        }
+        let refusals = [
+            Code::PermissionDenied,
+            Code::FailedPrecondition,
+            Code::Unimplemented,
+        ];
+        for code in (0..=16).map(Code::from_i32) {
+            assert_eq!(
+                is_in_doubt(Status::new(code, "why")),
+                !refusals.contains(&code),
+                "{code:?}"
+            );
+        }
+    }
+}

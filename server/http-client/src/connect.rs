@@ -120,7 +120,9 @@ impl Endpoint {
 pub fn client_builder() -> ClientBuilder {
     // It fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    Client::builder().connect_timeout(CONNECT_TIMEOUT)
+    Client::builder()
+        .connect_timeout(CONNECT_TIMEOUT)
+        .retry(crate::resend::transport_policy())
 }
 
 fn client(

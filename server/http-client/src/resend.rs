@@ -1,9 +1,14 @@
 //! The rule for which failed requests may be sent again.
 //!
-//! Below this rule, `reqwest` repeats a request that HTTP/2 reports as unprocessed (`REFUSED_STREAM` or `GOAWAY`).
+//! Below this rule, `reqwest` at once repeats the requests that [`transport_policy`] allows.
 
+use std::error::Error as StdError;
+use std::iter::successors;
+
+use h2::Reason;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::ConditionFailed;
+use reqwest::{Method, retry};
 
 use crate::{Error, Side};
 
@@ -44,6 +49,35 @@ impl Error {
         matches!(self.status(), Some(ConditionFailed::STATUS | 413))
             || matches!(self, Self::Refused(it) if it.code().is_some_and(|code| !code.may_have_happened()))
     }
+}
+
+/// Replaces the default of `reqwest`, which also repeats a change after `REFUSED_STREAM`.
+pub(crate) fn transport_policy() -> retry::Builder {
+    struct AnyHost;
+    impl PartialEq<&str> for AnyHost {
+        fn eq(&self, _: &&str) -> bool {
+            true
+        }
+    }
+    retry::for_host(AnyHost).no_budget().classify_fn(|attempt| {
+        let first: Option<&(dyn StdError + 'static)> = attempt.error();
+        let cause = successors(first, |&error| error.source()).find_map(|it| it.downcast_ref());
+        if cause.is_some_and(|error| may_repeat_at_once(attempt.method(), error)) {
+            attempt.retryable()
+        } else {
+            attempt.success()
+        }
+    })
+}
+
+/// A graceful GOAWAY proves that the request was not applied. A proxy may send `REFUSED_STREAM` after passing it on.
+fn may_repeat_at_once(method: &Method, error: &h2::Error) -> bool {
+    error.is_remote()
+        && match error.reason() {
+            Some(Reason::NO_ERROR) => error.is_go_away(),
+            Some(Reason::REFUSED_STREAM) => method.is_safe(),
+            _ => false,
+        }
 }
 
 #[cfg(test)]
@@ -105,6 +139,40 @@ mod tests {
         ] {
             assert_eq!(resent(&error), expected, "{error:?}");
             assert_eq!(error.is_not_applied(), is_not_applied, "{error:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_transport_repeats_a_change_only_if_it_was_not_applied() {
+        for (what, error, is_not_applied) in millrace_testkit::http2::failures().await {
+            assert_eq!(
+                may_repeat_at_once(&Method::DELETE, &error),
+                is_not_applied,
+                "{what}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refused_stream_is_repeated_only_for_a_read() {
+        #[allow(clippy::disallowed_methods, reason = "the network of the test, on loopback")]
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (seen, mut methods) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let socket = listener.accept().await.unwrap().0;
+            let mut connection = h2::server::handshake(socket).await.unwrap();
+            while let Some(Ok((request, mut respond))) = connection.accept().await {
+                seen.send(request.method().clone()).unwrap();
+                respond.send_reset(Reason::REFUSED_STREAM);
+            }
+        });
+        let builder = crate::client_builder().no_proxy().tls_certs_only([]);
+        let client = builder.http2_prior_knowledge().build().unwrap();
+        for (method, expected) in [(Method::GET, 3), (Method::DELETE, 1)] {
+            client.request(method.clone(), &url).send().await.unwrap_err();
+            let attempts = std::iter::from_fn(|| methods.try_recv().ok()).count();
+            assert_eq!(attempts, expected, "{method}");
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Both clusters authenticate the client. The protocols say where a request belongs, and `relay` moves its bytes.
 
 mod boundary;
+mod outcome;
 mod relay;
 
 use std::net::SocketAddr;
@@ -169,9 +170,9 @@ pub(crate) async fn send(
     request: Request<Body>,
 ) -> Result<Response, ServiceError> {
     let (mut parts, body) = request.into_parts();
-    let (basin, unsent, in_doubt) = match target {
-        Target::Basin(basin) => (Some(basin), ErrorCode::HotServer, ErrorCode::Other),
-        Target::Home | Target::Anywhere => (None, ErrorCode::Unavailable, ErrorCode::Unavailable),
+    let basin = match &target {
+        Target::Basin(basin) => Some(basin.clone()),
+        Target::Home | Target::Anywhere => None,
     };
     let (access, pool) = (
         access.forwarded(basin.as_ref())?,
@@ -221,7 +222,7 @@ pub(crate) async fn send(
         };
         let failed = |why| {
             ServiceError::new(
-                unsent,
+                outcome::unsent_code(&target),
                 format!(
                     "cannot reach location {}: {why}; nothing was applied",
                     peer.location
@@ -238,7 +239,7 @@ pub(crate) async fn send(
         pool,
         location: peer.location,
         shape,
-        in_doubt,
+        target,
         _lease: lease,
     }
     .start(request, (!is_complete).then_some(intake))

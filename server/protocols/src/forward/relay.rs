@@ -16,7 +16,7 @@ use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, stream};
 use h2::client::ResponseFuture;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{RecvStream, SendStream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use millrace_api::error::ErrorCode;
@@ -32,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::boundary::Boundary;
-use super::{Framing, Kind, Shape, UNRESPONSIVE, not_applied};
+use super::{Framing, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome};
 use crate::grpc::trailers;
 use crate::http::frames;
 use crate::intake::{Intake, Unreceived};
@@ -51,8 +51,7 @@ pub(super) struct Relay {
     pub pool: Arc<Pool>,
     pub location: LocationName,
     pub shape: Shape,
-    /// The code for an unknown outcome.
-    pub in_doubt: ErrorCode,
+    pub target: Target,
     pub _lease: Lease,
 }
 
@@ -236,9 +235,9 @@ impl Relay {
             () = self.access.drained(), if self.shape.kind == Kind::Read => return Err(ServiceError::draining()),
         };
         let (parts, body) = match response {
-            Err(error) if was_not_processed(&error) => {
+            Err(error) if outcome::proves_not_applied(&error) => {
                 return Err(not_applied(format!(
-                    "location {} is busy, or closing the connection",
+                    "location {} is closing the connection",
                     self.location
                 )));
             }
@@ -320,22 +319,8 @@ impl Relay {
     }
 
     fn failed(&self, why: String) -> ServiceError {
-        match self.shape.kind {
-            Kind::Read => ServiceError::new(ErrorCode::Unavailable, why),
-            _ => ServiceError::new(self.in_doubt, format!("{why}; the request may have been applied")),
-        }
+        outcome::interrupted(self.shape.kind, &self.target, &why)
     }
-}
-
-/// A graceful GOAWAY fails only the streams after the last one that the server took.
-fn was_not_processed(error: &h2::Error) -> bool {
-    error.is_remote()
-        && error.reason()
-            == Some(if error.is_go_away() {
-                Reason::NO_ERROR
-            } else {
-                Reason::REFUSED_STREAM
-            })
 }
 
 fn error_frame(error: ServiceError, framing: Option<Framing>) -> Result<Frame<Bytes>, ServiceError> {

@@ -1,0 +1,64 @@
+//! Decides what a client is told when its forwarded request fails on the way: that nothing was applied, or that the
+//! outcome is unknown.
+
+use h2::Reason;
+use millrace_api::error::ErrorCode;
+use millrace_server_base::error::ServiceError;
+
+use super::{Kind, Target};
+
+/// Whether a request that failed with this error, before its response began, cannot have been applied.
+///
+/// A graceful GOAWAY fails only the streams after the last one that the server took. `REFUSED_STREAM` proves nothing,
+/// because a proxy may send it after it has passed the request on.
+pub(super) fn proves_not_applied(error: &h2::Error) -> bool {
+    error.is_go_away() && error.is_remote() && error.reason() == Some(Reason::NO_ERROR)
+}
+
+/// The code for a request that was never sent.
+pub(super) fn unsent_code(target: &Target) -> ErrorCode {
+    match target {
+        Target::Basin(_) => ErrorCode::HotServer,
+        Target::Home | Target::Anywhere => ErrorCode::Unavailable,
+    }
+}
+
+/// The error for a request that the other cluster may have received.
+pub(super) fn interrupted(kind: Kind, target: &Target, why: &str) -> ServiceError {
+    let code = match (kind, target) {
+        (Kind::Read, _) => return ServiceError::new(ErrorCode::Unavailable, why),
+        (_, Target::Basin(_)) => ErrorCode::Other,
+        (_, Target::Home | Target::Anywhere) => ErrorCode::Unavailable,
+    };
+    ServiceError::new(code, format!("{why}; the request may have been applied"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_graceful_goaway_that_excludes_a_request_proves_that_it_was_not_applied() {
+        for (what, error, is_not_applied) in millrace_testkit::http2::failures().await {
+            assert_eq!(proves_not_applied(&error), is_not_applied, "{what}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_request_is_in_doubt_wherever_it_went() {
+        for target in [
+            Target::Basin("some-basin".parse().unwrap()),
+            Target::Home,
+            Target::Anywhere,
+        ] {
+            assert!(unsent_code(&target).retryable());
+            for kind in [Kind::Read, Kind::AppendSession, Kind::Other] {
+                let error = interrupted(kind, &target, "lost");
+                assert!(
+                    error.may_have_happened() && error.code().unwrap().retryable(),
+                    "{error}"
+                );
+            }
+        }
+    }
+}
