@@ -183,7 +183,7 @@ impl Follower {
 
     fn follow(&self) -> Step {
         let options = ReadOptions::from_seq_num(self.position.next).wait(VERIFY_AFTER);
-        Step::Follow(self.watch.read_session(options))
+        Step::Follow(self.watch.read_session(options.across_histories()))
     }
 
     /// Returns `false` if the batch does not continue the events so far.

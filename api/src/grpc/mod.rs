@@ -28,6 +28,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] =
 /// The metadata key that holds the encoded [`StreamConfig`] in a call of `AutoCreateService`.
 pub const STREAM_CONFIG_KEY: &str = "millrace-stream-config-bin";
 
+/// The metadata key with which `ReadSession` identifies the stream's history, and a resumed call requires it.
+pub const HISTORY_TAG_KEY: &str = "millrace-history-tag";
+
 /// A message that decodes and makes no sense. The text is for the client, with the code `invalid`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

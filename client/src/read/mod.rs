@@ -21,6 +21,7 @@ pub use self::session::ReadSession;
 pub struct ReadOptions {
     request: ReadRequest,
     skips_commands: bool,
+    checks_history: bool,
 }
 
 impl ReadOptions {
@@ -89,6 +90,12 @@ impl ReadOptions {
         self
     }
 
+    /// For a reader that detects a restored or recreated stream by itself.
+    pub(crate) fn across_histories(mut self) -> Self {
+        self.checks_history = false;
+        self
+    }
+
     pub(crate) fn filter(&self, batch: ReadBatch) -> ReadBatch {
         if self.skips_commands {
             batch.without_commands()
@@ -113,6 +120,7 @@ impl From<ReadStart> for ReadOptions {
         Self {
             request,
             skips_commands: false,
+            checks_history: true,
         }
     }
 }

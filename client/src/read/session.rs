@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{Stream as FuturesStream, StreamExt};
-use millrace_api::grpc::{ReadRequest as ReadMessage, ReadResponse};
+use millrace_api::grpc::{HISTORY_TAG_KEY, ReadRequest as ReadMessage, ReadResponse};
 use millrace_api::limits::HEARTBEAT_MAX;
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::{ReadRequest, ReadStart};
@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
+use tonic::metadata::AsciiMetadataValue;
 
 use super::{ReadBatch, ReadOptions};
 use crate::call::owner;
@@ -37,6 +38,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(3 * HEARTBEAT_MAX.as_secs());
 /// If the connection or the node fails, the session reconnects to any endpoint and resumes after the last record it
 /// returned, without losing or repeating any. A start relative to the tail is resolved only once. Sequence numbers have
 /// gaps only where records were trimmed, expired or [skipped](ReadOptions::skip_commands).
+///
+/// It never joins two histories. If the stream was deleted and created again meanwhile, it fails with the code
+/// `stream_not_found`. If a restore has lost records before its position, it fails with the code `invalid`. Either is
+/// [`Error::PastTail`] instead while the stream is shorter than that position.
 ///
 /// # Catching up
 ///
@@ -99,6 +104,7 @@ impl ReadSession {
             pace: Pace::new(stream.shared()),
             rest: Rest::new(options.request()),
             call: None,
+            history_tag: None,
             avoid: None,
             place: place.clone(),
             stream,
@@ -287,6 +293,8 @@ struct Reader {
     arrived: watch::Sender<StreamPosition>,
     rest: Rest,
     call: Option<Call>,
+    /// From the latest call. Older servers send none.
+    history_tag: Option<AsciiMetadataValue>,
     pace: Pace,
     avoid: Option<Arc<Node>>,
     place: Arc<Mutex<Reached>>,
@@ -412,9 +420,16 @@ impl Reader {
         let place = shared.endpoints.place(&node, PoolKind::Read);
         let limit = shared.request_timeout;
         let mut stub = rpc::stream(place.channel.clone(), shared.compression);
-        let opening = stub.read_session(self.stream.with_metadata(token.request(message)));
+        let mut request = self.stream.with_metadata(token.request(message));
+        if let Some(tag) = self.history_tag.clone().filter(|_| self.options.checks_history) {
+            request.metadata_mut().insert(HISTORY_TAG_KEY, tag);
+        }
+        let opening = stub.read_session(request);
         let error = match timeout(limit, opening).await {
             Ok(Ok(response)) => {
+                if let Some(tag) = response.metadata().get(HISTORY_TAG_KEY) {
+                    self.history_tag = Some(tag.clone());
+                }
                 let owner = owner(response.metadata());
                 shared.endpoints.succeeded(&node, Some(route), owner);
                 return Ok(Call {

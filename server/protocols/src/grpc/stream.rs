@@ -95,8 +95,13 @@ async fn read(request: Request) -> Reply {
 
 async fn read_session(request: Request) -> Reply {
     let compression = compression::of(&request);
+    let tag = read_session::history_tag(request.headers())?;
     let (access, basin, stream, request) = begin_read(request).await?;
     let session = access.read_session(&basin, &stream, request).await?;
+    if let (Some(tag), read::ReadStart::SeqNum(start)) = (tag, request.start) {
+        // A clamped start has moved back.
+        read_session::check_history(&session.tags(), tag, start.min(session.position()))?;
+    }
     let reply = read_session::reply(access.for_session(), session, compression);
     Ok(revocable(&access, reply))
 }
