@@ -31,6 +31,17 @@ impl From<millrace_client::Error> for DriveError {
 }
 
 impl DriveError {
+    /// Whether the connection failed, instead of the endpoint answering.
+    pub fn is_connection_failure(&self) -> bool {
+        use millrace_client::Error::{Broken, Unknown, Unreachable};
+        match self {
+            Self::Connect { .. } | Self::Broken(_) => true,
+            Self::Client(Unknown(cause)) => matches!(**cause, Broken(_) | Unreachable(_)),
+            Self::Client(error) => matches!(error, Broken(_) | Unreachable(_)),
+            Self::Refused { .. } | Self::Protocol(_) => false,
+        }
+    }
+
     /// Whether the endpoint said that what was asked for does not exist.
     pub fn is_not_found(&self) -> bool {
         match self {

@@ -129,7 +129,17 @@ async fn measure(plan: &Plan, progress: &Progress) -> Result<(Report, Result<()>
             };
             match round.run().await {
                 Ok(report) => endpoints[turn].rounds.push(report),
-                Err(error) => {
+                Err(mut error) => {
+                    if number == 0
+                        && error
+                            .downcast_ref()
+                            .is_some_and(driver::DriveError::is_connection_failure)
+                    {
+                        error = anyhow::anyhow!(
+                            "{error:#}; check that the endpoint is running and speaks HTTP/2 (a benchmark cannot go \
+                             through an HTTP/1 proxy)"
+                        );
+                    }
                     done = Err(error.context(format!("{} round {}", targets[turn].label, number + 1)));
                     break 'rounds;
                 }

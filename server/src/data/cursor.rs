@@ -9,7 +9,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamExport, StreamInfo};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{ReadBatch, SequencedRecord};
-use millrace_http_client::{Error, Messages, Reader, Resend, Result};
+use millrace_http_client::{Error, Messages, Reader, Resend, Result, if_found};
 use prost::Message;
 
 use super::connection::Stream;
@@ -57,13 +57,16 @@ impl<'a> Source<'a> {
 
     /// Fails if the name no longer belongs to this stream, or if the stream has lost records before `end`.
     pub async fn check_identity(&self, end: SeqNum) -> Result<()> {
-        if self.created_at.is_some() && info(self.stream).await?.map(|it| it.created_at) != self.created_at {
-            return Err(Error::Deleted);
-        }
         let Some(tag) = self.tag.get() else {
+            if self.created_at.is_some()
+                && info(self.stream).await?.map(|it| it.created_at) != self.created_at
+            {
+                return Err(Error::Deleted);
+            }
             return Ok(());
         };
-        let tags = self.stream.api.export(false).await?.tags;
+        let export = if_found(self.stream.api.export(false).await)?;
+        let tags = export.ok_or(Error::Deleted)?.tags;
         if !tags.continues(tag, 0) {
             return Err(Error::Deleted);
         }

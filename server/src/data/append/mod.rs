@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use bytes::{Bytes, BytesMut};
 use bytesize::ByteSize;
 use clap::Args;
-use futures::{StreamExt, TryFutureExt};
+use futures::StreamExt;
 use millrace_api::config::TimestampingMode;
 use millrace_api::name::FencingToken;
 use millrace_api::position::SeqNum;
@@ -277,11 +277,8 @@ impl Appender {
     async fn reconnect(&mut self, source: &Source<'_>) -> Result<()> {
         self.progress.clear();
         let mut session = loop {
-            match source
-                .check_identity(self.appended.range.as_ref().map_or(0, |it| it.end))
-                .and_then(|()| Session::open(source.stream, self.mode))
-                .await
-            {
+            let end = self.appended.range.as_ref().map_or(0, |it| it.end);
+            match Session::open(source, end, self.mode).await {
                 Ok(session) => break session,
                 Err(error) => self.backoff.after(error, Resend::Idempotent, RETRY_FOR).await?,
             }

@@ -11,6 +11,7 @@ use prost::Message;
 use reqwest::Version;
 
 use crate::data::connection::Stream;
+use crate::data::cursor::Source;
 use crate::data::note;
 
 /// A session that is not accepted within this time is taken to be held back by a proxy.
@@ -58,17 +59,19 @@ impl Session {
         Ok((Mode::OneBatch, None))
     }
 
-    /// Sends no record, so a failure here leaves nothing in doubt.
-    pub async fn open(stream: &Stream, mode: Mode) -> Result<Self> {
-        let mut session = Self::new(stream, mode).await?;
+    /// Sends no record, so a failure here leaves nothing in doubt. `end` follows the last record that was appended.
+    pub async fn open(source: &Source<'_>, end: SeqNum, mode: Mode) -> Result<Self> {
+        source.check_identity(end).await?;
+        let mut session = Self::new(source.stream, mode).await?;
         if mode == Mode::Pipelined {
             session.acks.open().await?;
-            return Ok(session);
+        } else if source.tag().is_none() {
+            // An outage would leave a batch in doubt. The check of a tag finds one, and otherwise an empty session.
+            session.frames.close_channel();
+            session.acks.next().await?;
+            return Self::new(source.stream, mode).await;
         }
-        // An empty session finds an outage, which would leave a batch in doubt.
-        session.frames.close_channel();
-        session.acks.next().await?;
-        Self::new(stream, mode).await
+        Ok(session)
     }
 
     async fn new(stream: &Stream, mode: Mode) -> Result<Self> {

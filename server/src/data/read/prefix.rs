@@ -2,14 +2,17 @@
 //!
 //! To follow them, it lists their tails again and reads those that have moved. So it holds one session at most, and
 //! does not keep idle streams from expiring. Memory holds a page of the list, a batch, and a position per followed stream.
+//!
+//! Nobody can read a deleted stream, so records that arrive just before its deletion are missed. A warning says so.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamInfo, StreamSummary};
-use millrace_api::name::StreamName;
+use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::SeqNum;
+use millrace_api::printable;
 use millrace_http_client::escaped;
 use tokio::time::sleep;
 
@@ -35,6 +38,8 @@ struct Checkpoint {
     last: Option<u64>,
     /// Why the latest attempt failed.
     failed: Option<Exit>,
+    /// The stream is closed, and was read to its end.
+    is_complete: bool,
 }
 
 pub async fn read(args: &ReadArgs) -> Result<()> {
@@ -92,6 +97,7 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
                 )));
             }
         }
+        warn_of_deleted(basin, &previous);
         if is_first_pass && !has_match {
             note(&format!(
                 "millrace: warning: no stream's name starts with {basin}/{prefix}"
@@ -104,6 +110,23 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
         sleep(POLL_INTERVAL).await;
     }
     refused.map_or(Ok(()), |exit| Err(exit.because("some streams could not be read")))
+}
+
+/// One line for all streams that the latest pass no longer found.
+fn warn_of_deleted(basin: &BasinName, gone: &BTreeMap<(StreamName, Rfc3339), Checkpoint>) {
+    let mut unfinished = gone
+        .iter()
+        .filter(|(_, it)| !it.is_complete && it.failed != Some(Exit::NotFound));
+    let Some(((name, _), _)) = unfinished.next() else {
+        return;
+    };
+    let others = match unfinished.count() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    note(&printable::line(&format!(
+        "millrace: warning: {basin}/{name}{others} was deleted; any records since the previous poll were not read"
+    )));
 }
 
 async fn next_page(pages: &mut Pages<'_>, follows: bool) -> Result<Option<Vec<StreamInfo>>> {
@@ -134,6 +157,7 @@ impl Checkpoint {
         }
         let (path, follows, failed_before) = (&stream.path, printer.args.follow, self.failed.take());
         let Err(failure) = self.catch_up(stream, info, printer).await else {
+            self.is_complete = info.summary.as_ref().is_some_and(|it| it.closed);
             return Ok(None);
         };
         self.failed = Some(failure.exit);

@@ -9,11 +9,13 @@ use std::fs::File;
 use std::io::{PipeWriter, Write};
 
 use axum::body::{Body, to_bytes};
+use futures::TryStreamExt;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use millrace_client::{Client, ReadOptions};
 use millrace_jepsen::live::process::Process;
 use millrace_testkit::http_client;
 use millrace_testkit::wait::{PATIENCE, eventually};
@@ -32,6 +34,8 @@ struct Shell {
     url: String,
     /// The proxy of `run_with_race` speaks only HTTP/1, instead of only HTTP/2.
     has_http1_proxy: bool,
+    /// Its `server` header.
+    proxy_name: &'static str,
 }
 
 impl Shell {
@@ -46,6 +50,7 @@ impl Shell {
             scratch,
             url: server.url().into(),
             has_http1_proxy: false,
+            proxy_name: "test",
         };
         shell.ok("$M create $B --create-stream-on-append").await;
         (shell, node, server)
@@ -116,7 +121,12 @@ impl Shell {
     ) -> Ran {
         #[allow(clippy::disallowed_methods, reason = "the network of the test, on loopback")]
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let command = format!("$M {args} --url http://{}", listener.local_addr().unwrap());
+        let url = if args.contains("$PROXY") {
+            ""
+        } else {
+            "--url $PROXY"
+        };
+        let command = format!("PROXY=http://{}; $M {args} {url}", listener.local_addr().unwrap());
         let mut has_raced = false;
         let (requests, mut received) = tokio::sync::mpsc::unbounded_channel();
         let service = service_fn(move |request| {
@@ -139,7 +149,11 @@ impl Shell {
                 let url = format!("{}{}", self.url, head.uri.path_and_query().unwrap());
                 let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();
                 let sent = client.request(head.method, url).headers(head.headers).body(body);
-                _ = reply.send(Response::from(sent.send().await.unwrap()).map(Body::new));
+                let mut response = Response::from(sent.send().await.unwrap()).map(Body::new);
+                response
+                    .headers_mut()
+                    .insert("server", self.proxy_name.parse().unwrap());
+                _ = reply.send(response);
             }
         };
         let accept = async {
@@ -428,6 +442,15 @@ async fn a_follower_continues_after_a_restore_only_if_it_has_read_no_lost_record
     shell
         .ok("until [ -s prefix ]; do echo x | $M append $B/u; sleep 0.1; done")
         .await;
+    let client = Client::builder().endpoints([shell.url.as_str()]).build().unwrap();
+    let mut sessions = Vec::new();
+    for (name, records) in [("s", 2), ("t", 1)] {
+        let stream = client.basin("test-basin").unwrap().stream(name).unwrap();
+        let mut session = stream.read_session(ReadOptions::from_seq_num(0));
+        let read: Vec<_> = session.catch_up().try_collect().await.unwrap();
+        assert_eq!(read.into_iter().flatten().count(), records);
+        sessions.push(session);
+    }
     by_prefix.signal(Signal::STOP).unwrap();
     ahead.signal(Signal::STOP).unwrap();
     server.kill().await.unwrap();
@@ -449,6 +472,12 @@ async fn a_follower_continues_after_a_restore_only_if_it_has_read_no_lost_record
     }
     assert!(intact.exit().await.unwrap().success(), "{}", intact.output());
     assert_eq!(shell.ok("cat ahead intact | xargs").await, "kept lost kept 1 2\n");
+
+    // The Rust client's sessions reconnect only now.
+    let error = sessions[0].try_next().await.unwrap_err();
+    assert!(error.to_string().contains("lost records before 2"), "{error}");
+    let batch = sessions[1].try_next().await.unwrap().unwrap();
+    assert_eq!(batch.records()[0].seq_num, 1);
 }
 
 #[tokio::test]

@@ -105,3 +105,19 @@ async fn a_followed_prefix_survives_expiry_recreation_and_a_restart() {
         "s last s next s 1 s 2 s 3 a new\n"
     );
 }
+
+#[tokio::test]
+async fn a_follower_warns_of_a_deleted_stream_unless_it_has_read_it_to_its_close() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell
+        .ok("echo 1 | $M append $B/closed; $M close $B/closed; echo 2 | $M append $B/open")
+        .await;
+    let (mut follower, _) = shell.spawn("out", "read $B --prefix --follow");
+    shell.until_printed("out", "'.*2'").await;
+    // The pass that has printed that is over when a later one prints this.
+    shell.ok("echo 3 | $M append $B/a").await;
+    shell.until_printed("out", "'.*3'").await;
+    shell.ok("$M delete $B/closed; $M delete $B/open").await;
+    follower.logged("test-basin/open was deleted").await.unwrap();
+    assert!(!follower.output().contains("closed"), "{}", follower.output());
+}

@@ -29,11 +29,11 @@ async fn a_batch_whose_response_is_lost_over_http1_is_in_doubt() {
         (StatusCode::BAD_GATEWAY, 7),
         (StatusCode::PAYLOAD_TOO_LARGE, 2),
     ] {
-        // The first session is empty, and so is one before each batch.
+        // The first session is empty.
         let mut sessions = 0;
         let is_second_batch = |request: &mut Request<Incoming>| {
             sessions += u32::from(is_session(request));
-            sessions == 5
+            sessions == 3
         };
         let ran = shell
             .run_with_race("append $S lines", is_second_batch, "", Some(status))
@@ -42,8 +42,9 @@ async fn a_batch_whose_response_is_lost_over_http1_is_in_doubt() {
     }
     let mut sessions = 0;
     let is_between_batches = |request: &mut Request<Incoming>| {
+        let is_after_first_batch = sessions == 2;
         sessions += u32::from(is_session(request));
-        sessions == 4
+        is_after_first_batch
     };
     let outage = Some(StatusCode::BAD_GATEWAY);
     shell
@@ -85,5 +86,36 @@ async fn a_token_whose_response_is_lost_is_reported() {
             .run_with_race("token issue t --json", is_post, "", Some(status))
             .await
             .assert_fails(why);
+    }
+}
+
+#[tokio::test]
+async fn through_nginx_an_append_starts_at_once_and_takes_two_requests_per_batch() {
+    let (mut shell, _, _server) = Shell::start(&[]).await;
+    shell.proxy_name = "nginx/1.22.1";
+    shell.ok("seq 1000 > 1; seq 4000 > 4").await;
+    let mut requests = Vec::new();
+    for batches in [4, 4, 1] {
+        let mut count = 0;
+        let counted = |_: &mut Request<Incoming>| {
+            count += 1;
+            false
+        };
+        let ran = shell
+            .run_with_race(&format!("append $S {batches}"), counted, "", None)
+            .await;
+        assert!(!ran.assert_ok().says("may be buffering"));
+        requests.push(count);
+    }
+    assert_eq!(requests[1] - requests[2], 2 * 3, "{requests:?}");
+}
+
+#[tokio::test]
+async fn commands_that_need_http2_say_so() {
+    let (mut shell, _, _server) = Shell::start(&[]).await;
+    shell.has_http1_proxy = true;
+    for args in ["copy $PROXY $S2_BASIN_ENDPOINT", "bench", "bench --protocol grpc"] {
+        let ran = shell.run_with_race(args, |_| false, "", None).await;
+        ran.assert_fails("speaks HTTP/2");
     }
 }
