@@ -193,10 +193,34 @@ impl Cluster {
     }
 }
 
+/// How unusual it is that a starting node has not reached a quorum yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum QuorumWait {
+    Usual,
+    Long,
+    Failed,
+}
+
+impl QuorumWait {
+    /// A restarted pod has a new address. Kubernetes' DNS caches the old one for 30 seconds, and a cache on the machine
+    /// can double that.
+    const DNS_CACHES_EXPIRE: Duration = Duration::from_secs(60);
+
+    fn after(waited: Duration) -> Self {
+        if waited < NO_LEASE.after {
+            Self::Usual
+        } else if waited < NO_LEASE.after + Self::DNS_CACHES_EXPIRE {
+            Self::Long
+        } else {
+            Self::Failed
+        }
+    }
+}
+
 /// Waits until the group has a leader and this node's state is as new as the group's was then.
 async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
     let begun = Instant::now();
-    let (mut told, mut warned) = (false, false);
+    let mut logged = None;
     let mut applied = meta.applied_index();
     while let Err(error) = meta.linearize().await {
         if !error.retryable() {
@@ -209,25 +233,41 @@ async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
             sleep(PAUSE).await;
             continue;
         }
-        if !told {
-            tracing::info!(%error, "waiting for the metadata group");
-            told = true;
-        }
         // Nothing watches over the node yet.
-        if !warned && begun.elapsed() >= NO_LEASE.after {
-            tracing::error!(
+        let wait = QuorumWait::after(begun.elapsed());
+        match wait {
+            _ if logged.replace(wait) == Some(wait) => {}
+            QuorumWait::Usual => tracing::info!(%error, "waiting for the metadata group"),
+            QuorumWait::Long => tracing::warn!(
+                condition = NO_LEASE.name,
+                %error,
+                "still waiting for a quorum (a majority of the voters); if this node's address has changed, the \
+                 others reach it once their DNS caches expire"
+            ),
+            QuorumWait::Failed => tracing::error!(
                 condition = NO_LEASE.name,
                 %error,
                 "this node cannot start without a quorum (a majority of the voters): start the other \
                  voters, or fix the network between them. If the majority is gone for good, see `millrace \
                  recover --help`"
-            );
-            warned = true;
+            ),
         }
         sleep(PAUSE).await;
     }
-    if warned {
+    if logged > Some(QuorumWait::Usual) {
         tracing::info!(condition = NO_LEASE.name, lasted = ?begun.elapsed(), "quorum restored");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_for_a_quorum_is_an_error_only_after_dns_caches_have_expired() {
+        use QuorumWait::*;
+        let waits = [9, 10, 35, 65, 70].map(|secs| QuorumWait::after(Duration::from_secs(secs)));
+        assert_eq!(waits, [Usual, Long, Long, Long, Failed]);
+    }
 }

@@ -1,4 +1,8 @@
-//! What a cluster tells operators about a wrong clock and a failing zone. Lost nodes are in `process/cluster/health.rs`.
+//! What a cluster tells operators about a wrong clock, a failing zone and a removed node. Lost nodes are in
+//! `process/cluster/health.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_testkit::http_client;
@@ -76,5 +80,33 @@ async fn a_replica_store_that_takes_nothing_is_told_until_it_has_all_again() {
     // Nobody appends any more: that it is well again is found out all the same.
     cell.second_zone.heal();
     until_healthy(&cell, "the zone has all", "healthy").await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_raises_one_condition_on_the_removed_node_and_none_elsewhere() {
+    let cell = Cell::start().await;
+    let removed = cell.meta(2).node();
+    eventually("the node is removed", async || cell.meta(0).remove(removed).await).await;
+    let mut raised = BTreeSet::new();
+    for _ in 0..30 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for node in 0..3 {
+            let conditions = cell.running(node).lifecycle.conditions();
+            raised.extend(
+                conditions
+                    .iter()
+                    .filter(|it| it.holds)
+                    .map(|it| (node, it.rule.name)),
+            );
+        }
+    }
+    // The disk is the test machine's own.
+    raised.retain(|(_, name)| !name.starts_with("disk_"));
+    assert_eq!(raised, BTreeSet::from([(2, "removed")]));
+    for name in ["member_silent", "channel_unserved", "no_lease"] {
+        let is_seen = |node| cell.running(node).has_condition(name);
+        assert!(!is_seen(0) && !is_seen(1), "{name} would begin later");
+    }
     cell.stop_all().await;
 }
