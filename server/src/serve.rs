@@ -164,3 +164,34 @@ fn announce(url: &str) {
     output::flush();
     output::announce(&format!("listening {url}"));
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_start_has_the_remedy_for_its_cause_and_no_other() {
+        let of_file = |errno| NodeError::AccessLog(io::Error::from(errno).to_string());
+        let of_port = |port, errno| NodeError::Listen {
+            addr: ([0, 0, 0, 0], port).into(),
+            cause: io::Error::from(errno),
+        };
+        for (error, expected) in [
+            (of_file(Errno::ROFS), Some("ReadWritePaths")),
+            (of_file(Errno::ACCESS), Some("chown")),
+            (of_file(Errno::NOENT), None),
+            (of_port(80, Errno::ACCESS), Some("ip_unprivileged_port_start")),
+            (of_port(8080, Errno::ACCESS), None),
+            (of_port(80, Errno::ADDRINUSE), None),
+        ] {
+            let message = format!("{:#}", start_failure(error));
+            for remedy in ["ReadWritePaths", "chown", "ip_unprivileged_port_start"] {
+                assert_eq!(message.contains(remedy), expected == Some(remedy), "{message}");
+            }
+        }
+    }
+}

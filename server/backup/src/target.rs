@@ -41,21 +41,37 @@ impl OwnPlaces {
     }
 
     /// A warning for each of these places that systemd deletes when the node stops. Blocks.
-    pub fn warnings(&self) -> Vec<String> {
-        let stores = self.stores.iter().filter_map(|url| directory(url));
-        stores
-            .chain(self.data_dir.clone())
+    ///
+    /// # Errors
+    /// If that is a store, but the data directory stays. A node that loses both may be meant to be temporary.
+    pub fn check_permanent(&self) -> Result<Vec<String>, String> {
+        self.check_permanent_by(Temporary::of_directory)
+    }
+
+    fn check_permanent_by(
+        &self,
+        kind_of: impl Fn(&Path) -> Option<Temporary>,
+    ) -> Result<Vec<String>, String> {
+        let is_deleted = |path: &PathBuf| {
             // Other paths are not opened, because their mounts may hang.
-            .filter(|path| path.is_relative() || path.starts_with("/tmp") || path.starts_with("/var/tmp"))
-            .filter(|path| Temporary::of_directory(path) == Some(Temporary::PrivateTmp))
-            .map(|path| {
-                format!(
-                    "all data in {} will be lost: it is in {}",
-                    path.display(),
-                    Temporary::PrivateTmp
-                )
-            })
-            .collect()
+            (path.is_relative() || path.starts_with("/tmp") || path.starts_with("/var/tmp"))
+                && kind_of(path) == Some(Temporary::PrivateTmp)
+        };
+        let loss = |path: &PathBuf| {
+            format!(
+                "all data in {} will be lost: it is in {}",
+                path.display(),
+                Temporary::PrivateTmp
+            )
+        };
+        let stores = self.stores.iter().filter_map(|url| directory(url));
+        let mut losses: Vec<_> = stores.filter(is_deleted).map(|path| loss(&path)).collect();
+        match (&self.data_dir, losses.first()) {
+            (Some(dir), _) if is_deleted(dir) => losses.push(loss(dir)),
+            (Some(_), Some(loss)) => return Err(format!("{loss}; use a bucket or a permanent directory")),
+            _ => {}
+        }
+        Ok(losses)
     }
 
     /// The same without a look at the file system, where the target's mount may hang.
@@ -314,5 +330,26 @@ mod tests {
             let said = OwnPlaces::default().check(bad).unwrap_err().to_string();
             assert!(said.contains("file:///DIR"), "{said}");
         }
+    }
+
+    #[test]
+    fn a_store_in_a_private_tmp_is_refused_unless_the_whole_node_is_temporary() {
+        let check = |data_dir: Option<&str>, store: &str| {
+            let own = OwnPlaces {
+                data_dir: data_dir.map(PathBuf::from),
+                stores: vec!["s3://bucket".into(), format!("file://{store}")],
+            };
+            let checked = own.check_permanent_by(|path| {
+                assert!(!path.starts_with("/mnt"), "a mount that may hang is opened");
+                path.starts_with("/var/tmp").then_some(Temporary::PrivateTmp)
+            });
+            checked.map(|warnings| warnings.len())
+        };
+        let refusal = check(Some("/mnt/data"), "/var/tmp/store").unwrap_err();
+        assert!(refusal.contains("/var/tmp/store will be lost"), "{refusal}");
+        assert_eq!(check(Some("/var/tmp/data"), "/var/tmp/store"), Ok(2));
+        assert_eq!(check(Some("/var/tmp/data"), "/mnt/store"), Ok(1));
+        assert_eq!(check(None, "/var/tmp/store"), Ok(1));
+        assert_eq!(check(Some("/mnt/data"), "/tmp/store"), Ok(0));
     }
 }

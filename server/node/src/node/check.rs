@@ -69,6 +69,12 @@ pub(super) fn check_files(config: &NodeConfig, env: &Env) -> Result<(), NodeErro
             .map_err(|error| crate::config::ConfigError::Invalid(error.to_string()))?;
     }
     tls::acceptor(&config.tls)?;
+    if !config.is_cache() {
+        config
+            .own_places()
+            .check_permanent()
+            .map_err(ConfigError::Invalid)?;
+    }
     if let Some(cluster) = &config.cluster {
         identity::check(cluster, env.now_ms())?;
     }

@@ -32,7 +32,8 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     if config.is_cache() {
         return warnings;
     }
-    warnings.extend(config.own_places().warnings());
+    // An error has ended the start or the check by now.
+    warnings.extend(config.own_places().check_permanent().unwrap_or_default());
     warnings.extend(backup_directory(config));
     warnings.extend(backup_history(config));
     if !requires_tokens {
