@@ -7,8 +7,8 @@
 //!
 //! In an elastic cell the others move streams while the survivor is behind, and may be lost in the middle of a move.
 //!
-//! The machines of the fenced nodes then forward connections to the survivor, and the run is judged as any other. Only if
-//! the recovery reports a loss of records, the histories are not judged.
+//! The machines of the fenced nodes then forward connections to the survivor, and the run is judged as any other. Only a
+//! reported loss that no recovery could have avoided excuses the histories.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -40,6 +40,9 @@ const WITHIN: Duration = Duration::from_secs(90);
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The others may be lost this much earlier, if that is at a step of a move.
 const EARLY_BY: Duration = Duration::from_secs(4);
+/// After a source has crashed: the longest wait for its successor, and the time that clients then get to append.
+const TAKEOVER_WITHIN: Duration = Duration::from_secs(10);
+const APPENDS_FOR: Duration = Duration::from_millis(500);
 /// In the error of a fenced node.
 const FENCED: &str = "was removed by `millrace recover`";
 
@@ -91,9 +94,7 @@ impl Recovery {
             for loss in recovery.carry_out(Accepted::ALL).await?.losses {
                 trace.line(&format!("recover reports a loss: {loss}"));
                 self.0.has_losses.set(true);
-                // Nearly every recovery that is behind has this warning. It is about trims, expiry and the moves of cluster
-                // version 2, and these runs have none of them.
-                if !matches!(loss, Loss::Flushes { .. }) {
+                if is_unavoidable(&loss) {
                     self.0.has_lost_records.set(true);
                 }
             }
@@ -118,9 +119,30 @@ impl Recovery {
         self.0.survivor.get().is_some()
     }
 
-    /// Whether the operator was told that records are lost.
+    /// Whether the operator was told of a loss that no recovery could have avoided.
     pub fn has_lost_records(&self) -> bool {
         self.0.has_lost_records.get()
+    }
+}
+
+/// Whether the loss has a cause that a recovery cannot overcome: a store, an entry that the survivor lacks, or nodes that
+/// still run.
+///
+/// The other losses are gaps among chunks and objects. These runs neither trim nor expire records, so each acknowledged
+/// one is in a store, and such a report may concern only records that were never acknowledged.
+fn is_unavoidable(loss: &Loss) -> bool {
+    match loss {
+        Loss::Zones | Loss::Uncertain { .. } | Loss::Damaged { .. } => true,
+        Loss::UnknownStream { .. }
+        | Loss::Deleted { .. }
+        | Loss::UnfinishedFork { .. }
+        | Loss::Reopened { .. } => true,
+        Loss::StillWriting | Loss::Listening { .. } | Loss::Unasked { .. } => true,
+        Loss::Flushes { .. }
+        | Loss::Chunks { .. }
+        | Loss::Cut { .. }
+        | Loss::Skipped { .. }
+        | Loss::Unreadable { .. } => false,
     }
 }
 
@@ -144,6 +166,8 @@ pub struct Disaster {
     is_cut: bool,
     /// The only moves are those of an owner that crashes with a tentative flush.
     source_crashes: bool,
+    /// Since when, in the lag, that owner's successor has served.
+    succeeded_at: Option<Duration>,
     stage: Stage,
     /// When the stage began.
     since: Option<Duration>,
@@ -189,6 +213,7 @@ impl Disaster {
             is_cut: false,
             // The others first need time to take over the survivor's channels.
             source_crashes: lag >= 7_000 && rng.random_ratio(1, 3),
+            succeeded_at: None,
             stage: Stage::Settling {
                 asked: Duration::ZERO,
             },
@@ -281,6 +306,14 @@ impl Disaster {
                 self.stage = Stage::Settling { asked: elapsed };
             }
             Stage::Lagging if self.lag.is_none_or(|lag| elapsed >= lag) => {
+                if self.source_crashes && self.lag.is_some_and(|lag| elapsed < lag + TAKEOVER_WITHIN) {
+                    if others_serve_all_channels(nodes, survivor) {
+                        self.succeeded_at.get_or_insert(elapsed);
+                    }
+                    if self.succeeded_at.is_none_or(|at| elapsed < at + APPENDS_FOR) {
+                        return Ok(None);
+                    }
+                }
                 if let Some(moves) = self.moves.take() {
                     moves.end(sim, nodes, world);
                 }
@@ -326,6 +359,15 @@ impl Disaster {
         ensure!(elapsed < WITHIN, "it is still {:?} after {WITHIN:?}", self.stage);
         Ok(None)
     }
+}
+
+fn others_serve_all_channels(nodes: &[SimNode], survivor: u64) -> bool {
+    let others = || nodes.iter().filter(|it| it.number != survivor);
+    let channels = others().find_map(|it| it.meta()?.state().channels().ok());
+    channels.is_some_and(|channels| {
+        let mut open = channels.iter().filter(|it| !it.phase.is_retired());
+        open.all(|it| others().any(|node| node.serves(it.channel)))
+    })
 }
 
 /// Whether all nodes serve, vote and have applied the same.

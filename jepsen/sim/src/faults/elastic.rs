@@ -98,12 +98,11 @@ impl Faults {
     }
 
     /// Instead of those: an owner's chunks are lost, a move uploads their records in a tentative flush, and the owner
-    /// crashes. Its successor acknowledges other records under the same numbers shortly before the loss at `until`.
+    /// crashes and is back at `until`. Its successor then acknowledges other records under the same numbers.
     pub fn crash_before_a_loss(nodes: u64, until: Duration, rng: &mut SmallRng) -> Self {
         let mut series = Drawing::new(nodes, until, rng);
         let (gathers, moves, down) = (series.ms(20..200), series.ms(200..400), series.ms(DOWN_MS));
-        let succeeds = series.ms(1_000..2_500);
-        series.begins -= gathers + moves + down + succeeds;
+        series.begins -= gathers + moves + down + INSTANT;
         // A cut that waits for the offer is too late for the chunks that are in flight.
         series.at(AT_ONCE, Kind::ChunkCut, Owner, gathers + moves + INSTANT);
         series.add(Kind::Moves, gathers, moves);

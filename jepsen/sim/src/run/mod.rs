@@ -456,7 +456,7 @@ impl Run {
             findings.add("clients did nothing".into());
         }
         if world.recovery.has_lost_records() {
-            trace.line("histories are not judged, for the recovery has reported a loss");
+            trace.line("histories are not judged, for the recovery has reported an unavoidable loss");
             seen.tracks.clear();
         }
         let is_undisturbed = kinds.is_empty() && !churns && !recovers && tight.is_none() && backups.is_none();
