@@ -57,6 +57,7 @@ part_check() { ## Formatting, lints, types and licenses
   cargo fmt --all -- --check || status=1
   dev/scripts/lint.sh || status=1
   dev/scripts/same-features.sh || status=1
+  python3 -B dev/scripts/layers_test.py || status=1
   python3 dev/scripts/layers.py || status=1
   check_ignore_reasons || status=1
   clippy --locked -- -D warnings || status=1

@@ -154,13 +154,10 @@ impl Purger {
     }
 
     fn is_snapshot_due(&self) -> bool {
-        if self.snapshot_factor == 1 {
-            return false;
-        }
         let (ordered_at, ordered) = self.last_snapshot;
         let newest = self.machine.newest().map_or(0, |it| it.index()).max(ordered);
         let intervals = self.machine.applied().borrow().saturating_sub(newest) / self.kept;
-        intervals >= self.snapshot_factor || (intervals > 0 && ordered_at.elapsed() >= SNAPSHOT_SPACING)
+        is_snapshot_due(self.snapshot_factor, intervals, ordered_at.elapsed())
     }
 
     /// Orders a snapshot. `apply` waits while that flushes the write buffers, so large ones are flushed beforehand.
@@ -296,6 +293,11 @@ impl Sizes {
     }
 }
 
+/// `intervals` is how many times the usual number of entries has been applied since the last snapshot, `age` ago.
+fn is_snapshot_due(factor: u64, intervals: u64, age: Duration) -> bool {
+    factor > 1 && (intervals >= factor || (intervals > 0 && age >= SNAPSHOT_SPACING))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -309,5 +311,24 @@ mod tests {
         assert_eq!([50, 100, 1299].map(|index| sizes.up_to(index)), [0, 1000, 10_000]);
         sizes.note(2000, 3000, 30_000);
         assert_eq!((sizes.up_to(2000), sizes.0.len()), (19_000, 4));
+    }
+
+    #[test]
+    fn with_large_buffers_a_snapshot_waits_for_many_entries_or_for_its_spacing() {
+        let soon = SNAPSHOT_SPACING / 2;
+        for (factor, intervals, age, is_due) in [
+            (8, 7, soon, false),
+            (8, 8, soon, true),
+            (8, 1, SNAPSHOT_SPACING, true),
+            (8, 0, SNAPSHOT_SPACING, false),
+            // The library decides.
+            (1, 5, SNAPSHOT_SPACING, false),
+        ] {
+            assert_eq!(
+                is_snapshot_due(factor, intervals, age),
+                is_due,
+                "{factor} {intervals} {age:?}"
+            );
+        }
     }
 }

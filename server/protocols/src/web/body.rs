@@ -258,9 +258,7 @@ pub(crate) async fn required_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<T, Failure> {
-    expect_json(headers)?;
-    let received = receive(budget, headers, body, Kind::Json).await?;
-    Ok(json::parse(&received.bytes)?)
+    required_config(budget, headers, body, None).await
 }
 
 /// A batch of records in JSON. It counts until the lease is dropped.
@@ -293,34 +291,33 @@ pub(crate) async fn optional_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Option<T>, Failure> {
-    let received = receive(budget, headers, body, Kind::Json).await?;
-    parse_optional(headers, &received.bytes)
+    optional_config(budget, headers, body, None).await
 }
 
-/// [`required_json`] that refuses misplaced configuration.
+/// [`required_json`] that refuses configuration that is misplaced in `layout`.
 pub(crate) async fn required_config<T: DeserializeOwned>(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,
-    layout: json::ConfigLayout,
+    layout: impl Into<Option<json::ConfigLayout>>,
 ) -> Result<T, Failure> {
     expect_json(headers)?;
     let received = receive(budget, headers, body, Kind::Json).await?;
     let parsed = json::parse(&received.bytes)?;
-    layout.check(&received.bytes)?;
+    layout.into().map_or(Ok(()), |it| it.check(&received.bytes))?;
     Ok(parsed)
 }
 
-/// [`optional_json`] that refuses misplaced configuration.
+/// [`optional_json`] that refuses configuration that is misplaced in `layout`.
 pub(crate) async fn optional_config<T: DeserializeOwned>(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,
-    layout: json::ConfigLayout,
+    layout: impl Into<Option<json::ConfigLayout>>,
 ) -> Result<Option<T>, Failure> {
     let received = receive(budget, headers, body, Kind::Json).await?;
     let parsed = parse_optional(headers, &received.bytes)?;
-    layout.check(&received.bytes)?;
+    layout.into().map_or(Ok(()), |it| it.check(&received.bytes))?;
     Ok(parsed)
 }
 

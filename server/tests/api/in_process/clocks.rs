@@ -5,10 +5,13 @@ use std::time::Duration;
 use millrace_api::access::{Expiry, Scope};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::AccessTokenId;
-use millrace_server_service::auth::NewToken;
+use millrace_metadata::command::IssueToken;
+use millrace_metadata::query::AccessTokenRecord;
+use millrace_server_node::config::AuthMode;
+use millrace_server_service::auth::{NewToken, Secret};
 use tokio::time::sleep;
 
-use crate::cell::{Running, Wire, World, env, internal, stream};
+use crate::cell::{Running, Wire, World, env, http_get, internal, stream};
 use crate::in_process::segments::{hasty, settled};
 
 /// More than records are kept by default.
@@ -120,5 +123,37 @@ async fn a_start_with_the_clock_ahead_deletes_no_records_before_it_is_corrected(
     let node = Running::start_in(dir.path(), env, hasty).await;
     sleep(ROUNDS).await;
     assert_eq!(node.read_all(&name).await.len(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_of_an_earlier_release_is_reported_as_expired_while_it_is_stored() {
+    // Unlike today's secrets, it does not contain its expiry.
+    const SECRET: &str = "a-secret-that-an-earlier-release-has-issued";
+    let node = Running::in_memory(env(), |it| it.auth = Some(AuthMode::Tokens)).await;
+    let now_ms = env().now_ms();
+    let in_a_second = serde_json::json!(Rfc3339(now_ms + 1000));
+    let token = AccessTokenRecord {
+        id: AccessTokenId::new("older").unwrap(),
+        secret_hash: Secret::given(SECRET).unwrap().hash(),
+        scope: Scope::all(),
+        auto_prefix: false,
+        stream_prefix: String::new(),
+        expires_at: Some(Expiry::parse(in_a_second.as_str().unwrap()).unwrap()),
+        issuers: Vec::new(),
+    };
+    let quotas = Vec::new();
+    node.meta
+        .propose(IssueToken {
+            token,
+            now_ms,
+            quotas,
+        })
+        .await
+        .unwrap();
+    assert_eq!(http_get(node.http, "/v1/basins", Some(SECRET)).await.0, 200);
+    sleep(ROUNDS).await;
+    let (status, body) = http_get(node.http, "/v1/basins", Some(SECRET)).await;
+    assert!(status == 401 && body.contains("has expired; request"), "{body}");
     node.stop().await;
 }
