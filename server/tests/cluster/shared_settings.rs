@@ -119,6 +119,26 @@ async fn a_retention_is_shortened_by_the_last_voter_and_lengthened_by_the_first(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_retried_entry_of_one_init_file_does_not_shorten_a_retention() {
+    let dir = tempfile::tempdir().unwrap();
+    let [init, limits] = ["init.toml", "limits.toml"].map(|name| dir.path().join(name));
+    let entry = "streams = [{ name = 's', config = { retention_policy = '1d' } }]";
+    std::fs::write(&init, format!("[[basins]]\nname = 'test-basin'\n{entry}")).unwrap();
+    std::fs::write(&limits, "[basins.'*']\nstreams = 0").unwrap();
+    let mut cell = finalized(|settings| settings).await;
+    restart(&mut cell, 0, move |settings| Settings {
+        init_file: Some(init.clone()),
+        limits: Some(limits.clone()),
+        ..settings
+    })
+    .await;
+    cell.create(1, &stream("s")).await;
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert!(retention_days(&cell, "test-basin", "s").await > 1);
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_frontend_does_not_replace_the_root_token() {
     let cell = Cell::start_with(tokens).await;
     let (file, other) = (tempfile::NamedTempFile::new().unwrap(), "x".repeat(40));

@@ -362,7 +362,8 @@ impl Node {
         if let Some(path) = &config.init_file {
             let mut declaration = Declaration::read(path)?;
             declaration.drop_contested(&context.shared_settings, meta)?;
-            let mut pending = Pending::new(declaration, node.frontend.clone());
+            let settings = context.shared_settings.clone();
+            let mut pending = Pending::new(declaration, node.frontend.clone(), settings, meta.clone());
             let applied = pending.apply_at_start().await;
             tracing::info!(?applied, pending = pending.count(), path = %path.display(), "applied the init file");
             if pending.count() > 0 {

@@ -12,15 +12,18 @@ use millrace_api::config::{BasinConfig, Named, StreamConfig};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::MayPass;
+use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::operations::types::{CreateBasin, ProvisionOutcome};
 use tokio::time::{Instant, sleep};
 
-use super::Declaration;
+use super::{Basin, Declaration};
 
 /// How long a start repeats an entry that fails with temporary errors, as during an election.
 const START_RETRY_FOR: Duration = Duration::from_secs(20);
@@ -51,12 +54,19 @@ pub struct Applied {
 /// The entries that are still to be applied, in the order of the file.
 pub struct Pending {
     frontend: Arc<Frontend>,
+    settings: SharedSettings,
+    meta: Meta,
     entries: Vec<Entry>,
     pause: Duration,
 }
 
 impl Pending {
-    pub fn new(declaration: Declaration, frontend: Arc<Frontend>) -> Self {
+    pub fn new(
+        declaration: Declaration,
+        frontend: Arc<Frontend>,
+        settings: SharedSettings,
+        meta: Meta,
+    ) -> Self {
         let mut entries = Vec::new();
         for basin in declaration.basins {
             let streams = basin.streams.into_iter();
@@ -70,6 +80,8 @@ impl Pending {
         }
         Self {
             frontend,
+            settings,
+            meta,
             entries,
             pause: PAUSE_MIN,
         }
@@ -82,6 +94,34 @@ impl Pending {
     /// The first round, before the node serves.
     pub async fn apply_at_start(&mut self) -> Applied {
         self.apply(Some(START_RETRY_FOR), &Round::default()).await
+    }
+
+    /// Since the start, a voter with another file may have created what an entry names.
+    fn drop_contested(&mut self) -> Result<(), MetaError> {
+        for at in (0..self.entries.len()).rev() {
+            let name = self.entries[at].basin.clone();
+            let (config, streams) = match &self.entries[at].kind {
+                Kind::Basin(config) => (config.clone(), Vec::new()),
+                Kind::Stream(name, config, watch) => {
+                    (None, vec![(name.clone(), config.clone(), watch.clone())])
+                }
+            };
+            let mut alone = Declaration {
+                basins: vec![Basin {
+                    name,
+                    config,
+                    streams,
+                }],
+            };
+            alone.drop_contested(&self.settings, &self.meta)?;
+            let left = alone.basins.remove(0);
+            if let Kind::Basin(config) = &mut self.entries[at].kind {
+                *config = left.config;
+            } else if left.streams.is_empty() {
+                self.entries.remove(at);
+            }
+        }
+        Ok(())
     }
 
     /// Tries each entry. With `retry_for`, the round gives up at the first one whose temporary errors last that long,
@@ -140,6 +180,7 @@ impl BackgroundTask for Pending {
     }
 
     async fn run(&mut self, round: &Round) -> RoundResult {
+        self.drop_contested()?;
         self.apply(None, round).await;
         if self.entries.is_empty() {
             tracing::info!("applied the rest of the init file");
