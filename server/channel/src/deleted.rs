@@ -2,7 +2,7 @@
 //!
 //! The channel has stopped answering for them before. If it ends first, the next owner closes them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use futures::future::join_all;
 use millrace_api::id::{StreamId, StreamletId};
@@ -16,11 +16,36 @@ use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
 pub(super) struct Deleted {
     queue: VecDeque<CloseStreamlet>,
     is_in_flight: bool,
+    /// Streams that answer nothing more, and wait for their last chunks.
+    undurable: BTreeSet<StreamId>,
 }
 
 impl ChannelTask {
+    /// Stops answering for a deleted stream. Its streamlet is closed when its appends are durable.
+    pub(super) fn begin_close(&mut self, stream: StreamId) {
+        self.state.close(stream);
+        if self.state.contains(stream) {
+            self.waiting.deleted.undurable.insert(stream);
+        }
+    }
+
+    /// For a full store, in which those appends may become durable only after the streams' segments are deleted. They are
+    /// still answered then, and no flush takes their frames.
+    pub(super) fn close_undurable(&mut self) {
+        let mut streamlets = Vec::new();
+        for stream in std::mem::take(&mut self.waiting.deleted.undurable) {
+            // After an error, it is closed when it is durable.
+            let open = self.record(stream).ok().flatten().and_then(|record| record.open);
+            if let Some(open) = open.filter(|open| open.channel == self.id) {
+                streamlets.push((stream, open.streamlet));
+            }
+        }
+        self.close_deleted(streamlets);
+    }
+
     pub fn close_deleted(&mut self, streams: Vec<(StreamId, StreamletId)>) {
         for (stream, streamlet) in streams {
+            self.waiting.deleted.undurable.remove(&stream);
             self.waiting.deleted.queue.push_back(CloseStreamlet {
                 stream,
                 streamlet,
@@ -35,7 +60,9 @@ impl ChannelTask {
 
     /// Call it only when no group is in flight.
     pub(super) fn close_next_group(&mut self) {
-        let Deleted { queue, is_in_flight } = &mut self.waiting.deleted;
+        let Deleted {
+            queue, is_in_flight, ..
+        } = &mut self.waiting.deleted;
         let streams: Vec<_> = queue.drain(..queue.len().min(BULK_STREAMS_MAX)).collect();
         *is_in_flight = !streams.is_empty();
         if streams.is_empty() {

@@ -270,8 +270,10 @@ impl ChannelTask {
                         tracing::warn!(channel = %self.id, epoch = %self.epoch, %slot, %error, waiting = ?since,
                             "failed to write a chunk; retrying the same chunk");
                     }
-                    // In a full store no other node could seal the epoch, so reads and deletions would end too.
-                    if self.stuck_after.is_some_and(|bound| since > bound) && !error.is_full() {
+                    if error.is_full() {
+                        // The channel stays: no other node could seal the epoch, so reads and deletions would end too.
+                        self.close_undurable();
+                    } else if self.stuck_after.is_some_and(|bound| since > bound) {
                         return self.end(Ended::Stuck).await;
                     }
                 }
@@ -468,7 +470,7 @@ impl ChannelTask {
                         self.rest_if_closing(stream, now);
                     }
                     Ok(_) if planted(Bug::DeletedStaysOpen) => {}
-                    Ok(_) => self.state.close(stream),
+                    Ok(_) => self.begin_close(stream),
                     Err(error) => {
                         tracing::error!(%stream, %error, "failed to read the metadata of an open stream");
                     }
