@@ -46,6 +46,7 @@ const RULES: Rules = Rules {
         "SnapshotManifest.format",
         "SnapshotManifest.membership",
         "StorageClassPatch.clear",
+        "StoredUsage.readings",
         "Stream.config.*",
         "StreamChangePatch.clear",
         "TimestampingModePatch.clear",
@@ -66,6 +67,7 @@ const RULES: Rules = Rules {
         ("ChangeRequest.budget_ms", ""),
         ("SnapshotManifest.last_log_id", "last"),
         ("SnapshotManifest.membership_log_id", "membership_at"),
+        ("StoredUsage.accruals", "accrual"),
         ("StreamPosition.seq_num", "seq"),
         ("StreamSummary.stored_bytes", "bytes"),
         // An object is printed as its key.
