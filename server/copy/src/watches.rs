@@ -60,7 +60,10 @@ pub async fn create_pending(copier: &Copier) -> anyhow::Result<()> {
         let Pending { basin, name, .. } = watch;
         let created = copier.retry(|| create(copier, watch)).await;
         created.with_context(|| {
-            format!("the cut-over is incomplete: failed to create the watch {basin}/{name}")
+            format!(
+                "the cut-over is incomplete: failed to create the watch {basin}/{name}; run the command again, and if \
+                 too many watches cover a name, with an operator's token or with --exclude"
+            )
         })?;
     }
     Ok(())

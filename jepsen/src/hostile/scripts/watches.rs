@@ -2,6 +2,7 @@
 //!
 //! The basin's backend must still get a watch, and the operator's watch must keep its epoch and report everything.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -48,10 +49,13 @@ pub async fn run(operator: Team) -> anyhow::Result<()> {
         watch(&user, &format!("{USER}refused"), USER).await.map(drop)
     })
     .await?;
+    // These flush all channels.
+    for number in 0..64 {
+        let export = format!("/v1/streams/{}/export?stream_seq=true", in_path(&name(number)));
+        operator.get(&export).await?;
+    }
     for number in 0..8 {
         let stream = format!("/v1/streams/{}", in_path(&name(number)));
-        // This flushes the stream's channel.
-        user.get(&format!("{stream}/export?stream_seq=true")).await?;
         user.request("DELETE", &stream, &Value::Null)
             .exchange(user.node)
             .await?;
@@ -64,9 +68,21 @@ pub async fn run(operator: Team) -> anyhow::Result<()> {
         last.0 == first.0,
         "a user has changed the epoch of the operator's watch"
     );
+    let (mut appended, mut next) = (BTreeSet::new(), 0);
+    while next < last.1 {
+        let batch = operator
+            .get(&format!("{}?seq_num={next}", records("users-inbox")))
+            .await?;
+        for record in batch["records"].as_array().context("a batch has no records")? {
+            let event: Value = serde_json::from_str(record["body"].as_str().unwrap_or_default())?;
+            appended.extend((event["tail"] == 1).then(|| event["stream"].to_string()));
+            next += 1;
+        }
+    }
+    let reported = appended.len();
     ensure!(
-        last.1 >= first.1 + STREAMS as u64,
-        "the operator's watch lacks events"
+        reported == STREAMS,
+        "the operator's watch has the appends of {reported} of {STREAMS} streams"
     );
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::record::tenant::Creator;
 use crate::record::watch::{Event, Outbox, OutboxPosition, OutboxRow, PrefixLength, Watch, WatchTotals};
 
 messages! {
-    Creator = pb::Creator { scope_len, family, is_delegated };
+    Creator = pb::Creator { scope_len, family, depth };
     Edge = pb::prefix_node::Edge { label, height };
     Event = pb::outbox_row::Event { name, tag, tail, closed_at, offset_tag, deleted };
     Outbox = pb::Outbox { after, bytes, has_new_epoch, has_overflowed, valid_from, shares };
@@ -18,7 +18,7 @@ messages! {
     OutboxRow = pb::OutboxRow { events, streams };
     PrefixNode = pb::PrefixNode { members, edges };
     PrefixLength = pb::watch_prefix_lengths::Length { is_scoped, len, watches };
-    Watch = pb::Watch { is_scoped, epoch, outbox_bytes, outbox_only, creator, is_without_deletions }
+    Watch = pb::Watch { is_scoped, epoch, outbox_bytes, outbox_only, creator, is_without_deletions, tokens }
         flatten spec: WatchSpec { prefix, strip_prefix };
     WatchTotals = pb::WatchTotals { watches, outbox_bytes, overflows };
 }

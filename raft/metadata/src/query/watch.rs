@@ -19,7 +19,7 @@ pub struct OutboxPage {
     pub watch: Option<StreamRecord>,
     pub outbox: Outbox,
     pub events: Vec<Event>,
-    /// At least the size of the events as records. Rows without a valid event count too.
+    /// At least the size of the events as records. The rows of an earlier epoch add a little.
     pub bytes: usize,
     /// The outbox may have more rows.
     pub is_full: bool,
@@ -98,9 +98,10 @@ impl<'a> View<'a> {
             .rows::<Outboxes>(Outboxes::PREFIX, after.as_deref(), limit)
     }
 
-    /// Whole rows, up to the one that reaches `bytes_max`. `None` if the watch has no outbox.
+    /// Whole rows, up to the one whose events reach `bytes_max`. `None` if the watch has no outbox.
     pub fn outbox_page(&self, id: StreamId, bytes_max: usize) -> Result<Option<OutboxPage>, StoreError> {
         const ROWS_PER_SCAN: usize = 16;
+        const STALE_ROW_BYTES: usize = 128;
         let Some(outbox) = self.state.row::<Outboxes>(&id)? else {
             return Ok(None);
         };
@@ -111,7 +112,7 @@ impl<'a> View<'a> {
             .map(|it| it.epoch);
         let prefix = [OutboxRows::PREFIX, &id.to_bytes()].concat();
         let (mut events, mut through, mut bytes) = (Vec::new(), outbox.after, 0);
-        let mut is_full = false;
+        let (mut is_full, mut stale_rows) = (false, 0);
         'scans: for scan in 1.. {
             let after = OutboxRows::key(&(id, through));
             let rows = self
@@ -119,11 +120,13 @@ impl<'a> View<'a> {
                 .rows::<OutboxRows>(&prefix, Some(&after), ROWS_PER_SCAN)?;
             let has_more = rows.len() == ROWS_PER_SCAN;
             for ((_, position), row) in rows {
-                let (least, start) = (row.encoded_bytes_min(), events.len());
                 if epoch.is_some() && position.index >= outbox.valid_from {
+                    let (least, start) = (row.encoded_bytes_min(), events.len());
                     self.add_events(row, &mut events)?;
+                    bytes += least.max(events[start..].iter().map(Event::encoded_bytes).sum());
+                } else {
+                    stale_rows += 1;
                 }
-                bytes += least.max(events[start..].iter().map(Event::encoded_bytes).sum());
                 through = position;
                 is_full = bytes >= bytes_max;
                 if is_full {
@@ -144,7 +147,7 @@ impl<'a> View<'a> {
             watch,
             outbox,
             events,
-            bytes,
+            bytes: bytes + stale_rows * STALE_ROW_BYTES,
             is_full,
             forget,
         }))

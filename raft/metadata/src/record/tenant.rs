@@ -13,8 +13,8 @@ pub struct Creator {
     pub scope_len: u32,
     /// Identifies the token or, if it has one, its highest issuer below the root token. 0 for an operator.
     pub family: u64,
-    /// The family is that of an issuer.
-    pub is_delegated: bool,
+    /// The number of its issuers below the root token.
+    pub depth: u32,
 }
 
 /// A limit on the watches that cover one name. Its tree has the watches that count toward it.
@@ -31,7 +31,8 @@ impl Creator {
     }
 
     /// Tokens with different prefixes have separate pools, so a tenant cannot use up its backend's. A tenant that can
-    /// issue tokens could nest any number of prefixes, so issued tokens have a second limit together.
+    /// issue tokens could nest any number of prefixes, so each generation of a family has a second limit. The
+    /// tenant's tokens are then in a later generation than its backend.
     pub fn pools(self, basin: BasinId) -> Vec<Pool> {
         let pool = |number, most, owners| Pool {
             tree: Tree { number, basin },
@@ -44,8 +45,12 @@ impl Creator {
             0 => vec![pool(2, 16, "tokens for the whole basin")],
             len => {
                 let scope = pool(2 + u64::from(len), 8, "tokens with this stream prefix");
-                let family = pool(self.family | 1 << 63, 24, "tokens from this issuer");
-                Vec::from_iter([scope].into_iter().chain(self.is_delegated.then_some(family)))
+                let family = pool(
+                    (self.family ^ u64::from(self.depth.min(3))) | 1 << 63,
+                    16,
+                    "tokens from this issuer",
+                );
+                Vec::from_iter([scope].into_iter().chain((self.depth > 0).then_some(family)))
             }
         }
     }

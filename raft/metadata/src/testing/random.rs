@@ -338,7 +338,9 @@ fn leave_out_later(version: Version, command: &mut Command) {
                 (flushed.fencing.closed_at, flushed.producers) = (None, None);
             }
         }
-        Command::CreateWatch(c) if version.has(Feature::Watches) => c.watch.creator = None,
+        Command::CreateWatch(c) if version.has(Feature::Watches) => {
+            (c.watch.creator, c.watch.tokens) = (None, Vec::new())
+        }
         Command::CreateDurableStream(_)
         | Command::ForgetOutboxPages(_)
         | Command::FinishFork(_)

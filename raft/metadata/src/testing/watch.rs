@@ -29,10 +29,10 @@ pub fn create(id: u128, prefix: &str) -> CreateWatch {
 }
 
 pub fn commands() -> BoxedStrategy<Command> {
-    let creator = (0u32..2, 0u64..2, any::<bool>()).prop_map(|(scope_len, family, is_delegated)| Creator {
+    let creator = (0u32..2, 0u64..2, 0u32..2).prop_map(|(scope_len, family, depth)| Creator {
         scope_len,
         family,
-        is_delegated,
+        depth,
     });
     let creation = (
         100u128..103,
@@ -53,6 +53,7 @@ pub fn commands() -> BoxedStrategy<Command> {
             let mut c = create(id, &prefix);
             (c.create.basin, c.watch.is_scoped, c.watch.outbox_bytes) = (basin(0), is_scoped, outbox_bytes);
             c.watch.creator = creator;
+            c.watch.tokens.extend(creator.map(|_| "creator".parse().unwrap()));
             c.into()
         }),
         1 => forget().prop_map(Into::into),

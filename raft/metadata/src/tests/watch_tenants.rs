@@ -29,7 +29,7 @@ const fn tenant(scope_len: u32, family: u64) -> Creator {
     Creator {
         scope_len,
         family,
-        is_delegated: false,
+        depth: 0,
     }
 }
 
@@ -97,6 +97,10 @@ fn an_outbox_reports_the_present_state_of_live_streams_and_every_deletion() {
     assert_eq!(drain(&mut model), ["s1 6", "s1 6", "s2 2 closed", "s3 0 deleted"]);
     edit(&mut model, |txn| restart_watches(txn, || 7).unwrap());
     assert_eq!(drain(&mut model), ["epoch 7"]);
+    assert!(
+        !model.by_id(100).watch.unwrap().is_without_deletions,
+        "a recovery keeps waiting events"
+    );
 }
 
 #[test]
@@ -116,16 +120,23 @@ fn a_page_is_limited_by_the_size_of_its_events_in_json() {
 fn each_kind_of_token_has_its_own_places_in_any_order_of_creation() {
     let (mut model, mut ids) = (Model::with_channel(), 1..);
     let issued = |scope_len| Creator {
-        is_delegated: true,
+        depth: 2,
         ..tenant(scope_len, 9)
     };
     let steps = [
         ("abcdef", issued(6), 8),
         ("abcde", issued(5), 8),
-        ("abcdefg", issued(4), 8),
+        ("abcdefg", issued(4), 0),
         ("abc", issued(3), 0),
         ("abcx", issued(3), 8),
-        ("abcdef", tenant(2, 9), 8),
+        (
+            "abcdef",
+            Creator {
+                depth: 1,
+                ..issued(2)
+            },
+            8,
+        ),
         ("ab", tenant(2, 8), 0),
         ("ax", tenant(2, 8), 8),
         ("a", tenant(1, 7), 8),

@@ -184,9 +184,7 @@ impl Limited {
     /// Refuses a read before it begins, if too much was read before. Takes nothing: the read may wait, or find nothing.
     pub fn may_read(&self) -> Result<(), ServiceError> {
         // A refusal counts as demand: for a whole reply, or for what a second allows.
-        let rates = self.names().filter_map(|it| it.meter.limit().read_bytes);
-        let wanted = rates.map(|rate| rate.0).min().unwrap_or(0);
-        let wanted = wanted.min(BATCH_METERED_BYTES_MAX as u64);
+        let wanted = self.read_rate().unwrap_or(0).min(BATCH_METERED_BYTES_MAX as u64);
         self.ask(&[0, 0, wanted])
             .map_err(|exceeded| self.too_much(exceeded))
     }
@@ -201,6 +199,12 @@ impl Limited {
     pub async fn read_within(&self, bytes: usize, patience: Duration) -> Result<(), ServiceError> {
         self.retry(patience, Duration::MAX, || self.ask_and_take(&reads(bytes)))
             .await
+    }
+
+    /// The tightest `read-bytes` limit.
+    pub fn read_rate(&self) -> Option<u64> {
+        let rates = self.names().filter_map(|it| it.meter.limit().read_bytes);
+        rates.map(|rate| rate.0).min()
     }
 
     /// Takes bytes that have been read.

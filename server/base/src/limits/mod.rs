@@ -267,13 +267,24 @@ impl Limits {
         self.0.as_ref()?.rules.lock().of(Kind::Basin, basin).streams
     }
 
-    /// The `append-bytes` limits of the basin and of the stream.
-    pub fn append_rates(&self, basin: &BasinName, stream: &StreamName) -> [Option<u64>; 2] {
-        let names = [
-            Name::Basin(basin.clone()),
-            Name::Stream(basin.clone(), stream.clone()),
-        ];
-        names.map(|name| Some(name.limit(&self.in_use()?.rules.lock()).append_bytes?.0))
+    /// The `append-bytes` limits on what these tokens write into a stream, each with the number of its name.
+    pub fn append_rates(
+        &self,
+        tokens: &[AccessTokenId],
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Vec<(u64, u64)> {
+        let Some(shared) = self.in_use() else {
+            return Vec::new();
+        };
+        let rate = |name: Name| {
+            let named = shared.limited(name)?;
+            Some((named.number, named.meter.limit().append_bytes?.0))
+        };
+        Name::all(tokens.iter(), basin, stream)
+            .into_iter()
+            .filter_map(rate)
+            .collect()
     }
 
     /// What this node's clients ask for, by the numbers of the names.

@@ -49,6 +49,7 @@ impl Access {
         Ok(Watch {
             spec,
             creator: Some(self.creator()),
+            tokens: caller.lineage().cloned().collect(),
             is_scoped: scope != Names::all(),
             ..Watch::default()
         })
@@ -60,12 +61,14 @@ impl Access {
             Names::Prefix(prefix) => prefix.len(),
             Names::Exact(name) => name.len() + 1,
         };
-        let highest = caller.lineage().filter(|id| id.as_str() != ROOT).last();
-        let family = highest.filter(|_| scope_len > 0 || !caller.is_operator());
+        let below_root = || caller.lineage().filter(|id| id.as_str() != ROOT);
+        let family = below_root()
+            .last()
+            .filter(|_| scope_len > 0 || !caller.is_operator());
         Creator {
             scope_len: scope_len as u32,
             family: family.map_or(0, Creator::family_of),
-            is_delegated: family.is_some_and(|id| Some(id) != caller.token_id()),
+            depth: family.map_or(0, |_| below_root().count() as u32 - 1),
         }
     }
 

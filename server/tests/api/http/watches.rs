@@ -255,7 +255,12 @@ async fn position(api: &Api, watch: &str) -> (Value, Value) {
 async fn a_user_takes_no_place_of_its_backend_with_any_number_of_tokens_and_the_audit_has_the_prefix() {
     let node = audit::audited();
     let api = operator_of(&node).await;
-    let (backend, user) = (scoped(&api, "u").await, scoped(&api, "u-").await);
+    let all = json!({"prefix": ""});
+    let groups = json!({"read": true, "write": true});
+    let groups = json!({"account": groups, "basin": groups, "stream": groups});
+    let scope = json!({"basins": all, "streams": all, "access_tokens": all, "op_groups": groups});
+    let admin = with(&api, &issue(&api, json!({"id": "admin", "scope": scope})).await);
+    let (backend, user) = (scoped(&admin, "u").await, scoped(&admin, "u-").await);
     let mut tokens = vec![("u-".to_owned(), user.clone())];
     for len in 1..5 {
         let prefix = format!("u-{}", "x".repeat(len));
@@ -274,7 +279,7 @@ async fn a_user_takes_no_place_of_its_backend_with_any_number_of_tokens_and_the_
         }
         created.push(count);
     }
-    assert_eq!(created, [8, 8, 8, 0, 8, 8]);
+    assert_eq!(created, [8, 8, 0, 0, 8, 8]);
 
     let event = audit::event(&api, "create-stream", "done").await;
     assert_eq!(event["watch"], json!({"prefix": "u-xxxx"}));
@@ -341,4 +346,37 @@ async fn a_basin_at_its_storage_limit_stores_no_events_and_announces_the_loss_wh
 
     std::fs::write(limits.path(), "").unwrap();
     assert_eq!(event(&api, "w", json!({})).await, json!({"epoch": epoch}));
+}
+
+#[tokio::test]
+async fn the_rates_of_a_token_slow_only_its_own_watches_and_shorten_its_pages() {
+    let limits = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        limits.path(),
+        "[tokens.u-]\nappend-bytes = '1B'\nread-bytes = '200B'",
+    )
+    .unwrap();
+    let node = node(|settings| settings.limits = Some(limits.path().to_owned()));
+    let api = operator_of(&node).await;
+    let user = scoped(&api, "u-").await;
+    for (creator, name) in [(&user, "u-w"), (&api, "all")] {
+        create(creator, name, json!({"prefix": "u-s"})).await.expect(201);
+    }
+    // Its announcement takes the next 28 seconds of the rate.
+    event(&api, "u-w", json!({})).await;
+    let began = tokio::time::Instant::now();
+    for number in 0..3 {
+        api.put(&format!("/streams/u-s{number}"), json!({}))
+            .await
+            .expect(201);
+        event(&api, "all", json!({"stream": format!("u-s{number}")})).await;
+    }
+    assert!(position(&api, "u-w").await.1 == 1 || began.elapsed() > Duration::from_secs(15));
+
+    for (after, next) in [("", json!("u-s1")), ("u-s1", Value::Null)] {
+        let page = user
+            .get(&format!("/streams/u-w/watched?start_after={after}"))
+            .await;
+        assert_eq!(page.expect(200).json()["next_start_after"], next);
+    }
 }

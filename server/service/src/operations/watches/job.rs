@@ -1,4 +1,4 @@
-//! One write of events into one watch, and the basin's limits on it.
+//! One write of events into one watch, and the limits on it.
 
 use std::sync::Arc;
 
@@ -26,17 +26,19 @@ impl Target {
     pub fn of(frontend: &Frontend, record: &StreamRecord) -> Result<Option<Self>, ServiceError> {
         let basin = frontend.meta.state().basin_by_id(record.basin);
         let basin = basin.map_err(|error| read_error(&error.into()))?;
-        let Some(basin) = basin.filter(|_| record.live_watch().is_some()) else {
+        let Some((basin, watch)) = basin.zip(record.live_watch()) else {
             return Ok(None);
         };
         let room = match frontend.limits.on(std::iter::empty(), &basin.name, &record.name) {
             Some(limited) => limited.storage_room()?,
             None => None,
         };
-        let [of_basin, of_watch] = frontend.limits.append_rates(&basin.name, &record.name);
+        let rates = frontend
+            .limits
+            .append_rates(&watch.tokens, &basin.name, &record.name);
         Ok(Some(Self {
             basin: basin.name,
-            rates: Rates { of_basin, of_watch },
+            rates: Rates(rates),
             is_full: room.is_some_and(|it| it.bytes == 0),
         }))
     }

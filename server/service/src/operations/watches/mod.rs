@@ -127,6 +127,7 @@ impl Frontend {
             watch: Watch {
                 epoch: self.env.random_u128() as u64,
                 creator: watch.creator.filter(|_| has_tenants),
+                tokens: if has_tenants { watch.tokens } else { Vec::new() },
                 ..watch
             },
             most,
@@ -196,9 +197,17 @@ impl Frontend {
             &after,
             page_limit(request.limit),
         );
-        let page = page.map_err(|error| read_error(&error.into()))?;
-        if let Some(limited) = limited {
-            limited.has_read(page.items.iter().map(|it| LISTED_BYTES + it.name.len()).sum());
+        let mut page = page.map_err(|error| read_error(&error.into()))?;
+        if let Some((limited, rate)) = limited.and_then(|it| Some((it, it.read_rate()?))) {
+            // A page takes at most a second's worth and one stream, so that the next page need not wait long.
+            let (mut bytes, found) = (0, page.items.len());
+            page.items.retain(|it| {
+                let fits = bytes as u64 <= rate;
+                bytes += usize::from(fits) * (LISTED_BYTES + it.name.len());
+                fits
+            });
+            page.has_more |= page.items.len() < found;
+            limited.has_read(bytes);
         }
         let last = page.items.last().filter(|_| page.has_more);
         response.next_start_after = last.map(|last| last.name[strip_prefix.len()..].to_owned());

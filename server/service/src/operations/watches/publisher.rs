@@ -18,7 +18,7 @@ use millrace_metadata::record::tenant::Shares;
 use millrace_metadata::record::watch::Outbox;
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::append::encode;
 use super::job::{self, Target};
@@ -47,7 +47,6 @@ struct Forget {
 enum Step {
     Written(Ticket, Result<Option<Forget>, ServiceError>),
     Forgotten(Vec<Ticket>, Result<(), ServiceError>),
-    Paused(Ticket),
 }
 
 pub struct Publisher {
@@ -59,8 +58,8 @@ pub struct Publisher {
     is_forgetting: bool,
     /// Where the next round continues to scan the outboxes.
     cursor: Option<StreamId>,
-    /// An outbox that this scan has passed may be without a job.
-    must_scan: bool,
+    /// From then on, an outbox that this scan has passed may be able to start a job.
+    scan_at: Option<Instant>,
     log_at: Instant,
 }
 
@@ -80,7 +79,7 @@ impl Publisher {
             to_forget: VecDeque::new(),
             is_forgetting: false,
             cursor: None,
-            must_scan: true,
+            scan_at: Some(Instant::now()),
             log_at: Instant::now(),
         }
     }
@@ -94,26 +93,39 @@ impl Publisher {
         );
         let mut round_at = Instant::now();
         loop {
-            let scans = (self.must_scan || self.cursor.is_some()) && leadership.borrow().leads;
-            let has_work = scans || !prompt.queues.lock().is_empty();
+            let scan_at = self.cursor.map(|_| round_at).or(self.scan_at);
+            let scan_at = scan_at.filter(|_| leadership.borrow().leads);
+            let work_at = if prompt.queues.lock().is_empty() {
+                scan_at
+            } else {
+                Some(round_at)
+            };
             tokio::select! {
                 biased;
-                () = sleep_until(round_at), if has_work => {
+                () = sleep_until(work_at.map_or(round_at, |at| at.max(round_at))), if work_at.is_some() => {
                     let now = Instant::now();
-                    self.schedule.forget_paid(now);
+                    self.schedule.prune(now);
+                    let scans = scan_at.is_some_and(|at| at <= now);
                     let scanned = if scans { self.start_outboxes(now) } else { Ok(()) };
                     if let Err(error) = scanned.and(self.start_prompt(now)) {
-                        self.must_scan = true;
+                        self.scan_by(now + RETRY_PAUSE);
                         self.log(&error);
                     }
+                    // Even after a long round, the running jobs get time.
                     round_at = Instant::now().max(now + ROUND_INTERVAL / 2) + ROUND_INTERVAL / 2;
                 }
                 Some(step) = self.steps.next() => self.advance(step),
-                Ok(()) = leadership.changed() => self.must_scan = true,
-                Ok(()) = outboxes.changed(), if !self.must_scan => self.must_scan = true,
+                Ok(()) = leadership.changed() => self.scan_by(Instant::now()),
+                Ok(()) = outboxes.changed(), if self.scan_at.is_none_or(|at| at > round_at.max(Instant::now())) => {
+                    self.scan_by(Instant::now());
+                }
                 () = prompt.arrived.notified() => {}
             }
         }
+    }
+
+    fn scan_by(&mut self, at: Instant) {
+        self.scan_at = Some(self.scan_at.map_or(at, |known| known.min(at)));
     }
 
     fn start_prompt(&mut self, now: Instant) -> Result<(), ServiceError> {
@@ -131,12 +143,15 @@ impl Publisher {
                 queues.lock().discard(id, now);
                 continue;
             };
+            if let Some(pause) = self.schedule.rate_pause(shares, &target.rates, now) {
+                self.schedule.pause(id, Path::Prompt, now + pause);
+                continue;
+            }
             let events = queues.lock().take(id, target.rates.job_bytes(room), now);
             let [events, _] = job::split_by_deletion(&frontend, events)?;
             let batches = encode(&watch, false, events.iter().map(|(_, event)| event));
-            let ticket = self
-                .schedule
-                .start((id, shares), Path::Prompt, size(&batches), target.rates, now);
+            self.schedule.charge(shares, &target.rates, size(&batches), now);
+            let ticket = self.schedule.start((id, shares), Path::Prompt, size(&batches));
             let written = job::write_prompt(frontend.clone(), (id, *watch), events, batches);
             self.then(written.map(|result| Step::Written(ticket, result.map(|()| None))));
         }
@@ -144,7 +159,7 @@ impl Publisher {
     }
 
     fn start_outboxes(&mut self, now: Instant) -> Result<(), ServiceError> {
-        self.must_scan &= self.cursor.is_some();
+        self.scan_at = self.scan_at.filter(|_| self.cursor.is_some());
         let outboxes = self
             .frontend
             .meta
@@ -156,8 +171,8 @@ impl Publisher {
         for (id, outbox) in outboxes {
             let shares = self.shares(id, &outbox)?;
             match self.schedule.room(id, shares, Path::Outbox, now) {
-                Ok(room) => self.start_outbox((id, shares), room, now)?,
-                Err(Wait::ForRate) => self.must_scan = true,
+                Ok(room) => self.start_outbox((id, shares), &outbox, room, now)?,
+                Err(Wait::Until(at)) => self.scan_by(at),
                 Err(Wait::ForJob) => {}
             }
         }
@@ -178,6 +193,7 @@ impl Publisher {
     fn start_outbox(
         &mut self,
         (id, shares): (StreamId, Shares),
+        outbox: &Outbox,
         room: usize,
         now: Instant,
     ) -> Result<(), ServiceError> {
@@ -185,10 +201,17 @@ impl Publisher {
         let target = frontend.stream_record(id)?.map(|it| Target::of(&frontend, &it));
         let target = target.transpose()?.flatten();
         let is_full = target.as_ref().is_some_and(|it| it.is_full);
-        let rates = target
-            .as_ref()
-            .filter(|_| !is_full)
-            .map_or_else(Rates::default, |it| it.rates);
+        let rates = target.as_ref().filter(|_| !is_full);
+        let rates = rates.map_or_else(Rates::default, |it| it.rates.clone());
+        // At its storage limit, a watch drops its events for a new epoch, whose announcement waits. Consumers notice the
+        // epoch when they check their position. Below version 6, the events wait too.
+        let is_held = is_full && (outbox.bytes == 0 || !has_tenants(&frontend));
+        let pause = is_held.then_some(FULL_PAUSE);
+        if let Some(pause) = pause.or(self.schedule.rate_pause(shares, &rates, now)) {
+            self.schedule.pause(id, Path::Outbox, now + pause);
+            self.scan_by(now + pause);
+            return Ok(());
+        }
         let page = frontend.meta.state().outbox_page(id, rates.job_bytes(room));
         let Some(page) = page.map_err(|error| read_error(&error.into()))? else {
             return Ok(());
@@ -202,19 +225,12 @@ impl Publisher {
                 frontend.watch_stats.overflowed(&target.basin, &record.name);
             }
         }
-        // At its storage limit, a watch drops its events for a new epoch, whose announcement waits. Consumers notice the
-        // epoch when they check their position. Below version 6, the events wait too.
-        let is_held = is_full && (page.outbox.bytes == 0 || !has_tenants(&frontend));
-        let bytes = if batches.is_empty() {
-            page.bytes
-        } else {
-            size(&batches)
-        };
-        let mut ticket = self.schedule.start((id, shares), Path::Outbox, bytes, rates, now);
-        if is_held || !page.is_full {
-            ticket.pause = ticket.pause.max(if is_full { FULL_PAUSE } else { OUTBOX_PAUSE });
+        self.schedule.charge(shares, &rates, size(&batches), now);
+        let mut ticket = self.schedule.start((id, shares), Path::Outbox, page.bytes);
+        if !page.is_full {
+            ticket.pause = if is_full { FULL_PAUSE } else { OUTBOX_PAUSE };
         }
-        let mut forget = (!is_held).then_some(Forget {
+        let mut forget = Some(Forget {
             command: page.forget,
             is_dropped: is_full,
         });
@@ -231,14 +247,10 @@ impl Publisher {
     fn advance(&mut self, step: Step) {
         match step {
             Step::Written(ticket, Ok(Some(forget))) => self.to_forget.push_back((ticket, forget)),
-            Step::Written(ticket, result) => self.pause(vec![ticket], result.map(drop)),
+            Step::Written(ticket, result) => self.finish(vec![ticket], result.map(drop)),
             Step::Forgotten(tickets, result) => {
                 self.is_forgetting = false;
-                self.pause(tickets, result);
-            }
-            Step::Paused(ticket) => {
-                self.schedule.finish(&ticket);
-                self.must_scan |= ticket.path == Path::Outbox;
+                self.finish(tickets, result);
             }
         }
         if !self.is_forgetting && !self.to_forget.is_empty() {
@@ -258,7 +270,7 @@ impl Publisher {
                 &mut pages.written
             };
             list.push(command);
-            bytes += ticket.bytes();
+            bytes += ticket.bytes;
             tickets.push(ticket);
         }
         self.is_forgetting = true;
@@ -274,14 +286,16 @@ impl Publisher {
         });
     }
 
-    fn pause(&mut self, tickets: Vec<Ticket>, result: Result<(), ServiceError>) {
-        for ticket in tickets {
-            let least = if result.is_ok() {
-                Duration::ZERO
-            } else {
-                RETRY_PAUSE
-            };
-            self.then(sleep(ticket.pause.max(least)).map(|()| Step::Paused(ticket)));
+    fn finish(&mut self, tickets: Vec<Ticket>, result: Result<(), ServiceError>) {
+        let now = Instant::now();
+        for mut ticket in tickets {
+            if result.is_err() {
+                ticket.pause = ticket.pause.max(RETRY_PAUSE);
+            }
+            self.schedule.finish(&ticket, now);
+            if ticket.path == Path::Outbox {
+                self.scan_by(now);
+            }
         }
         if let Err(error) = result {
             self.log(&error);

@@ -1,6 +1,7 @@
 //! Decides which watches may start a job, and how large it may be.
 //!
-//! Jobs share a memory budget by tenant, so one whose watches are many, busy or stuck leaves room for the others.
+//! Jobs share a memory budget and the limits on rates by tenant, so one whose watches are many, busy or stuck leaves room
+//! for the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,10 +14,12 @@ use tokio::time::Instant;
 /// The memory of a job without its events.
 const JOB_OVERHEAD_BYTES: usize = 2048;
 const JOB_BYTES_MAX: usize = 1 << 20;
-/// As for clients, a basin's rate allows a burst of one second's worth.
+/// As for clients, a rate allows a burst of one second's worth.
 const BURST: Duration = Duration::from_secs(1);
+/// A watch may borrow this much more if its scope has written little, and as much again if its family has.
+const QUIET_CREDIT: Duration = Duration::from_secs(4);
 /// Bounds how long a raised rate takes to apply.
-const RATE_PAUSE_MAX: Duration = Duration::from_secs(60);
+const DEBT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
@@ -24,17 +27,14 @@ pub enum Path {
     Outbox,
 }
 
-/// The `append-bytes` limits, in bytes per second. Events keep within them, but take nothing from the clients' rates.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Rates {
-    pub of_basin: Option<u64>,
-    pub of_watch: Option<u64>,
-}
+/// The `append-bytes` limits on a watch, each with a number that identifies it, in bytes per second. Events keep within
+/// them, but take nothing from the clients' rates.
+#[derive(Debug, Clone, Default)]
+pub struct Rates(pub Vec<(u64, u64)>);
 
 impl Rates {
-    pub fn job_bytes(self, room: usize) -> usize {
-        let rates = self.of_basin.into_iter().chain(self.of_watch);
-        rates.fold(room as u64, u64::min) as usize
+    pub fn job_bytes(&self, room: usize) -> usize {
+        self.0.iter().map(|(_, rate)| *rate).fold(room as u64, u64::min) as usize
     }
 }
 
@@ -43,17 +43,34 @@ impl Rates {
 pub enum Wait {
     /// Until one of the running jobs ends.
     ForJob,
-    ForRate,
+    Until(Instant),
 }
 
 /// What a job holds until it is given back to [`Schedule::finish`].
 pub struct Ticket {
     pub watch: StreamId,
     pub path: Path,
-    /// The time between the end of its write and the watch's next job.
+    /// The time between its end and the watch's next job.
     pub pause: Duration,
+    pub bytes: usize,
     shares: Shares,
-    bytes: usize,
+}
+
+/// When each user of a rate has paid for its events. It is absent once that time has passed.
+#[derive(Default)]
+struct Debts(BTreeMap<u64, Instant>);
+
+impl Debts {
+    fn of(&self, user: u64, now: Instant) -> Duration {
+        self.0
+            .get(&user)
+            .map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
+    }
+
+    fn add(&mut self, user: u64, bytes: usize, rate: u64, now: Instant) {
+        let debt = self.of(user, now) + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+        self.0.insert(user, now + debt.min(DEBT_MAX));
+    }
 }
 
 pub struct Schedule {
@@ -61,8 +78,12 @@ pub struct Schedule {
     budgets: [FairBudget; 2],
     /// The watches that have a job, by path.
     busy: [BTreeSet<StreamId>; 2],
-    /// When each basin with a rate has paid for its events, by its share.
-    paid_at: BTreeMap<u64, Instant>,
+    /// A pause holds nothing of a budget.
+    paused: [BTreeMap<StreamId, Instant>; 2],
+    of_limits: Debts,
+    /// A share without a debt here has used less than half of its tightest rate.
+    of_shares: Debts,
+    pruned_at: Option<Instant>,
 }
 
 impl Schedule {
@@ -70,65 +91,85 @@ impl Schedule {
         Self {
             budgets: [(); 2].map(|()| FairBudget::new(bytes_per_path)),
             busy: Default::default(),
-            paid_at: BTreeMap::new(),
+            paused: Default::default(),
+            of_limits: Debts::default(),
+            of_shares: Debts::default(),
+            pruned_at: None,
         }
     }
 
     /// The bytes of events that a new job may take. It may exceed them by one event or outbox row.
     pub fn room(&self, watch: StreamId, shares: Shares, path: Path, now: Instant) -> Result<usize, Wait> {
-        let [_, basin, _] = shares;
         let room = self.budgets[path as usize].room(shares, 0);
-        if self.busy[path as usize].contains(&watch) || room <= JOB_OVERHEAD_BYTES {
+        if let Some(until) = self.paused[path as usize].get(&watch).filter(|it| **it > now) {
+            Err(Wait::Until(*until))
+        } else if self.busy[path as usize].contains(&watch) || room <= JOB_OVERHEAD_BYTES {
             Err(Wait::ForJob)
-        } else if self.paid_at.get(&basin).is_some_and(|at| *at >= now + BURST) {
-            Err(Wait::ForRate)
         } else {
             Ok((room - JOB_OVERHEAD_BYTES).min(JOB_BYTES_MAX))
         }
     }
 
-    /// `bytes` is the size of the job's events.
-    pub fn start(
-        &mut self,
-        (watch, shares): (StreamId, Shares),
-        path: Path,
-        bytes: usize,
-        rates: Rates,
-        now: Instant,
-    ) -> Ticket {
-        let time_at =
-            |rate: u64| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64).min(RATE_PAUSE_MAX);
-        if let Some(rate) = rates.of_basin {
-            let [_, basin, _] = shares;
-            let paid_at = self.paid_at.entry(basin).or_insert(now);
-            *paid_at = now.max(*paid_at) + time_at(rate);
+    /// How long the watch should pause before it asks again. `None` if its rates allow a job now.
+    pub fn rate_pause(&self, [family, _, scope]: Shares, rates: &Rates, now: Instant) -> Option<Duration> {
+        let quiet = [family, scope]
+            .into_iter()
+            .filter(|it| self.of_shares.of(*it, now).is_zero());
+        let credit = BURST + QUIET_CREDIT * quiet.count() as u32;
+        let debt = rates
+            .0
+            .iter()
+            .map(|(limit, _)| self.of_limits.of(*limit, now))
+            .max()?;
+        (debt > credit).then(|| (debt - credit).min(BURST))
+    }
+
+    pub fn charge(&mut self, [family, _, scope]: Shares, rates: &Rates, bytes: usize, now: Instant) {
+        for (limit, rate) in &rates.0 {
+            self.of_limits.add(*limit, bytes, *rate, now);
         }
-        let ticket = Ticket {
+        if let Some(rate) = rates.0.iter().map(|(_, rate)| *rate).min() {
+            self.of_shares.add(family, bytes, rate / 2, now);
+            self.of_shares.add(scope, bytes, rate / 2, now);
+        }
+    }
+
+    /// `bytes` is the size of the job's events.
+    pub fn start(&mut self, (watch, shares): (StreamId, Shares), path: Path, bytes: usize) -> Ticket {
+        let bytes = JOB_OVERHEAD_BYTES + bytes;
+        self.budgets[path as usize].take(shares, bytes);
+        self.busy[path as usize].insert(watch);
+        Ticket {
             watch,
             path,
-            // Each of the two paths gets half of the watch's rate.
-            pause: rates.of_watch.map_or(Duration::ZERO, |rate| time_at(rate / 2)),
+            pause: Duration::ZERO,
+            bytes,
             shares,
-            bytes: JOB_OVERHEAD_BYTES + bytes,
-        };
-        self.budgets[path as usize].take(shares, ticket.bytes);
-        self.busy[path as usize].insert(watch);
-        ticket
+        }
     }
 
-    pub fn finish(&mut self, ticket: &Ticket) {
+    pub fn finish(&mut self, ticket: &Ticket, now: Instant) {
         self.budgets[ticket.path as usize].give_back(ticket.shares, ticket.bytes);
         self.busy[ticket.path as usize].remove(&ticket.watch);
+        self.pause(ticket.watch, ticket.path, now + ticket.pause);
     }
 
-    pub fn forget_paid(&mut self, now: Instant) {
-        self.paid_at.retain(|_, at| *at > now);
+    pub fn pause(&mut self, watch: StreamId, path: Path, until: Instant) {
+        self.paused[path as usize].insert(watch, until);
     }
-}
 
-impl Ticket {
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    /// Forgets the pauses and debts that are over, at most once a second.
+    pub fn prune(&mut self, now: Instant) {
+        if self.pruned_at.is_some_and(|at| now < at + BURST) {
+            return;
+        }
+        self.pruned_at = Some(now);
+        for paused in &mut self.paused {
+            paused.retain(|_, until| *until > now);
+        }
+        for debts in [&mut self.of_limits, &mut self.of_shares] {
+            debts.0.retain(|_, at| *at > now);
+        }
     }
 }
 
@@ -140,66 +181,75 @@ mod tests {
 
     /// Starts jobs of up to `wanted` bytes for new watches until one has to wait.
     fn fill(schedule: &mut Schedule, shares: impl Fn(u64) -> Shares, wanted: usize) -> Vec<Ticket> {
-        let (now, first) = (Instant::now(), schedule.busy[0].len() as u64);
+        let (now, first) = (Instant::now(), schedule.paused[0].len() as u64);
         let start = |number: u64| {
             let (watch, shares) = (StreamId(number.into()), shares(number));
             let room = schedule.room(watch, shares, Path::Prompt, now).ok()?;
-            Some(schedule.start(
-                (watch, shares),
-                Path::Prompt,
-                room.min(wanted),
-                Rates::default(),
-                now,
-            ))
+            Some(schedule.start((watch, shares), Path::Prompt, room.min(wanted)))
         };
         (first..).map_while(start).collect()
     }
 
     #[test]
-    fn no_tenant_takes_the_room_of_another_however_it_splits_its_jobs() {
+    fn no_tenant_takes_the_room_of_another_however_it_splits_its_jobs_and_a_pause_takes_none() {
         let one_scope: fn(u64) -> Shares = |_| [1, 2, 3];
         let many_scopes: fn(u64) -> Shares = |number| [1, 2, 100 + number];
         let many_basins: fn(u64) -> Shares = |number| [1, 100 + 2 * number, 101 + 2 * number];
         for (shares, part) in [(one_scope, 5), (many_scopes, 3), (many_basins, 2)] {
             for wanted in [0, usize::MAX] {
-                let mut schedule = Schedule::new(BUDGET);
+                let (mut schedule, now) = (Schedule::new(BUDGET), Instant::now());
                 let tickets = fill(&mut schedule, shares, wanted);
-                let used: usize = tickets.iter().map(Ticket::bytes).sum();
+                let used: usize = tickets.iter().map(|it| it.bytes).sum();
                 assert!((BUDGET / part * 9 / 10..=BUDGET / part).contains(&used), "{used}");
-                let room = |shares, path| schedule.room(StreamId(u128::MAX), shares, path, Instant::now());
+                let room = |shares, path| schedule.room(StreamId(u128::MAX), shares, path, now);
                 assert!(room([4, 5, 6], Path::Prompt).unwrap() > BUDGET / 20);
                 assert!(
                     room([4, 2, 6], Path::Prompt).unwrap() > BUDGET / 30,
                     "the same basin"
                 );
                 assert_eq!(room(shares(0), Path::Outbox), Ok(JOB_BYTES_MAX));
-                tickets.iter().for_each(|it| schedule.finish(it));
-                assert_eq!(fill(&mut schedule, shares, wanted).len(), tickets.len());
+                assert_eq!(
+                    schedule.room(StreamId(0), [4, 5, 6], Path::Prompt, now),
+                    Err(Wait::ForJob)
+                );
+
+                let count = tickets.len();
+                for ticket in tickets {
+                    schedule.finish(
+                        &Ticket {
+                            pause: DEBT_MAX,
+                            ..ticket
+                        },
+                        now,
+                    );
+                }
+                schedule.prune(now);
+                let paused = schedule.room(StreamId(0), shares(0), Path::Prompt, now);
+                assert_eq!(paused, Err(Wait::Until(now + DEBT_MAX)));
+                assert_eq!(fill(&mut schedule, shares, wanted).len(), count);
             }
         }
     }
 
     #[test]
-    fn a_watch_has_one_job_and_its_events_keep_to_the_rates() {
-        let (mut schedule, now) = (Schedule::new(BUDGET), Instant::now());
-        let (first, second, shares) = (StreamId(1), StreamId(2), [1, 2, 3]);
-        let rates = Rates {
-            of_basin: Some(1000),
-            of_watch: Some(500),
-        };
-        assert_eq!(rates.job_bytes(BUDGET), 500);
-        let ticket = schedule.start((first, shares), Path::Prompt, 750, rates, now);
-        assert_eq!(ticket.pause, Duration::from_secs(3));
-        assert_eq!(schedule.room(first, shares, Path::Prompt, now), Err(Wait::ForJob));
-        assert!(schedule.room(first, shares, Path::Outbox, now).is_ok());
-
-        schedule.start((first, shares), Path::Outbox, 750, rates, now);
-        for (after_ms, is_allowed) in [(0, false), (499, false), (501, true)] {
-            let now = now + Duration::from_millis(after_ms);
-            schedule.forget_paid(now);
-            let room = schedule.room(second, shares, Path::Prompt, now);
-            assert_eq!(room.err(), (!is_allowed).then_some(Wait::ForRate));
-            assert!(schedule.room(second, [4, 5, 6], Path::Prompt, now).is_ok());
+    fn busy_tenants_keep_to_a_shared_rate_and_never_make_a_quiet_one_wait() {
+        let rates = Rates(vec![(1, 1000), (2, 5000)]);
+        let one_scope: fn(u64) -> Shares = |_| [1, 2, 3];
+        let many_scopes: fn(u64) -> Shares = |number| [1, 2, 100 + number];
+        for (busy, quiet) in [(one_scope, [1, 2, 4]), (many_scopes, [5, 2, 4])] {
+            let (mut schedule, start, mut jobs) = (Schedule::new(BUDGET), Instant::now(), 0);
+            for tenth in 0..1000 {
+                let now = start + Duration::from_millis(100 * tenth);
+                schedule.prune(now);
+                while schedule.rate_pause(busy(jobs), &rates, now).is_none() {
+                    schedule.charge(busy(jobs), &rates, rates.job_bytes(BUDGET), now);
+                    jobs += 1;
+                }
+                assert_eq!(schedule.rate_pause(quiet, &rates, now), None);
+                assert_eq!(schedule.rate_pause(busy(0), &Rates(vec![(3, 1)]), now), None);
+                schedule.charge(quiet, &rates, 10, now);
+            }
+            assert!((90..=96).contains(&jobs), "{jobs}");
         }
     }
 }
