@@ -270,8 +270,14 @@ async fn a_session_keeps_no_answer_while_it_waits_for_its_rate() {
             .unwrap()
     };
     next(&mut *open().await).await;
-    let mut session = open().await;
-    let (event, appended) = tokio::join!(next(&mut session), node.append(&name, &[b"x"]));
-    appended.unwrap();
-    assert!(matches!(event, Some(ReadEvent::Batch(batch)) if batch.count == 2));
+    // In about half of the rounds a heartbeat becomes due during the wait.
+    for count in 2..12 {
+        let mut session = open().await;
+        let (event, appended) = tokio::join!(next(&mut session), node.append(&name, &[b"x"]));
+        appended.unwrap();
+        assert!(
+            matches!(&event, Some(ReadEvent::Batch(batch)) if batch.count == count),
+            "{event:?}"
+        );
+    }
 }

@@ -50,6 +50,7 @@ impl ReadSession {
                 self.frames.clear();
             }
             Box::pin(sleep(delay)).await;
+            self.give_owner_time();
         }
         let event = loop {
             if self.phase == Phase::Ended {

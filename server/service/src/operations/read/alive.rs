@@ -100,6 +100,12 @@ impl ReadSession {
         }
     }
 
+    /// After a wait for the session's rate. A keep-alive that has become due would come before the owner's answer, which
+    /// would then wait for the rate again.
+    pub(super) fn give_owner_time(&mut self) {
+        self.timers.heartbeat_at = self.timers.heartbeat_at.max(Instant::now() + CONFIRM_TIMEOUT);
+    }
+
     /// At random, so that the sessions of a node do not all speak at once.
     pub(super) fn schedule_heartbeat(&mut self) {
         let spread_ms = (HEARTBEAT_MAX - CONFIRM_TIMEOUT - HEARTBEAT_MIN).as_millis();
