@@ -3,7 +3,7 @@
 //! Both clusters authenticate the client. The protocols say where a request belongs, and `relay` moves its bytes.
 
 mod boundary;
-mod outcome;
+pub(crate) mod outcome;
 mod relay;
 
 use std::net::SocketAddr;

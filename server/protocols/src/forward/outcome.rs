@@ -2,10 +2,24 @@
 //! outcome is unknown.
 
 use h2::Reason;
+use http::{HeaderName, Response, StatusCode};
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
 
 use super::{Kind, Target};
+
+const OVERLOADED: HeaderName = HeaderName::from_static("millrace-overloaded");
+
+/// Tells a forwarding cluster that no handler has seen its request. Without a body, it holds no memory while it waits
+/// for the client's window.
+pub(crate) fn overloaded() -> Response<()> {
+    let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE);
+    response.header(OVERLOADED, "true").body(()).expect("it is valid")
+}
+
+pub(crate) fn is_overloaded<B>(response: &Response<B>) -> bool {
+    response.status() == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(OVERLOADED)
+}
 
 /// Whether a request that failed with this error, before its response began, cannot have been applied.
 ///
@@ -60,5 +74,11 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_proxys_error_is_not_taken_for_an_overloaded_cluster() {
+        let of_proxy = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE);
+        assert!(is_overloaded(&overloaded()) && !is_overloaded(&of_proxy.body(()).unwrap()));
     }
 }

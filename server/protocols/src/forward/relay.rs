@@ -241,6 +241,9 @@ impl Relay {
                     self.location
                 )));
             }
+            Ok(response) if outcome::is_overloaded(&response) => {
+                return Err(not_applied(format!("location {} is busy", self.location)));
+            }
             Ok(response) if !self.pool.note_response(&response) => {
                 return Err(self.lost(format!("its proxy returned HTTP {}", response.status())));
             }

@@ -23,7 +23,7 @@ use h2::{Ping, PingPong, Reason};
 use millrace_relay::rare;
 use millrace_server_base::memory::{Account, extra_head_bytes};
 use millrace_server_service::access::User;
-use millrace_server_service::clusters::PEER_PATH;
+use millrace_server_service::clusters::{CREDENTIAL, PEER_PATH};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, timeout};
 
@@ -35,6 +35,7 @@ use super::gather::gather;
 use super::peer::Peer;
 use super::routes::Routes;
 use super::stall::Congestion;
+use crate::forward::outcome::overloaded;
 
 /// Bytes a client may send on one stream before we have read them. More than the 5 MiB that SDKs let wait for
 /// acknowledgement, so that their own bound decides and not ours; and 400 MiB/s over a round trip of 20 ms. Messages
@@ -159,7 +160,12 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                     let streams = streams
                         .filter(|_| request.uri().path() != PEER_PATH || peer.client.get() != User::Cluster);
                     let Ok(counted) = streams.map(|streams| streams.lease_now(weight())).transpose() else {
-                        respond.send_reset(Reason::REFUSED_STREAM);
+                        if request.headers().contains_key(CREDENTIAL) {
+                            // It fails only if the client has reset the stream.
+                            let _ = respond.send_response(overloaded(), true);
+                        } else {
+                            respond.send_reset(Reason::REFUSED_STREAM);
+                        }
                         continue;
                     };
                     let request = bodies.open(request);

@@ -415,6 +415,13 @@ async fn streams_beyond_the_share_of_an_address_are_refused_before_any_handler()
         (refused.reason(), budget.used()),
         (Some(Reason::REFUSED_STREAM), 4)
     );
+    // A reset would prove nothing to another cluster.
+    let forwarded =
+        Request::post("http://test/").header(millrace_server_service::clusters::CREDENTIAL, "key");
+    let (response, _upload) = requests.send_request(forwarded.body(()).unwrap(), false).unwrap();
+    sleep(IDLE).await;
+    assert!(crate::forward::outcome::is_overloaded(&response.await.unwrap()));
+    assert_eq!(budget.used(), 4);
     drop(open);
     sleep(IDLE).await;
     assert_eq!(budget.used(), 0);
