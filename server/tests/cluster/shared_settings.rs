@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_api::config::RetentionPolicy;
+use millrace_api::config::{RetentionPolicy, StreamConfig};
 use millrace_api::name::BasinName;
 use millrace_server_node::config::{Role, Settings};
 
@@ -135,6 +135,38 @@ async fn a_retried_entry_of_one_init_file_does_not_shorten_a_retention() {
     cell.create(1, &stream("s")).await;
     tokio::time::sleep(Duration::from_secs(15)).await;
     assert!(retention_days(&cell, "test-basin", "s").await > 1);
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_init_file_configures_what_was_deleted_but_shortens_no_unused_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let init = dir.path().join("init.toml");
+    let text = "[[basins]]\nname = 'test-basin'\n\
+                streams = [{ name = 'deleted', config = { retention_policy = '1d' } }, { name = 'unused' }]";
+    std::fs::write(&init, text).unwrap();
+    let mut cell = finalized(|settings| Settings {
+        deletion_grace: Some(Duration::from_secs(30)),
+        ..settings
+    })
+    .await;
+    let long = StreamConfig {
+        retention: Some(RetentionPolicy::Age(400 * DAY)),
+        ..StreamConfig::default()
+    };
+    for name in ["deleted", "unused"] {
+        cell.running(1).create_with(&stream(name), long).await;
+    }
+    cell.running(1).delete(&stream("deleted")).await;
+    restart(&mut cell, 0, move |settings| Settings {
+        init_file: Some(init.clone()),
+        deletion_grace: Some(Duration::from_secs(30)),
+        ..settings
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(50)).await;
+    assert_eq!(retention_days(&cell, "test-basin", "deleted").await, 1);
+    assert_eq!(retention_days(&cell, "test-basin", "unused").await, 400);
     cell.stop_all().await;
 }
 

@@ -215,6 +215,8 @@ impl Node {
         }
         env.process.buffers = config.memory.buffers;
         check::check_files(&config, &env)?;
+        let init_file = config.init_file.as_deref().map(Declaration::read_with_text);
+        let (declaration, init_text) = init_file.transpose()?.unzip();
         let certificates = Certificates::load(&config, &env)?;
         let data_dir = match &config.data_dir {
             Some(path) => Some(lock_with_retry(path).await?.unless_restoring()?),
@@ -261,7 +263,7 @@ impl Node {
         );
         let context = NodeContext {
             clusters: Arc::new(clusters),
-            shared_settings: shared_settings::new(&config, meta.clone()),
+            shared_settings: shared_settings::new(&config, init_text.as_deref(), meta.clone()),
             config,
             node: membership.node(),
             role,
@@ -279,7 +281,7 @@ impl Node {
         };
         let mut started = tokio::select! {
             biased;
-            started = Self::start_on(data_dir, context, membership, monitor, port.http) => started,
+            started = Self::start_on(data_dir, context, membership, monitor, port.http, declaration) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
             () = lifecycle.left_cluster(), if role.is_transient() => Err(NodeError::Frontend(frontend::removed(role))),
@@ -318,6 +320,7 @@ impl Node {
         membership: Membership,
         monitor: Monitor,
         http: Server,
+        declaration: Option<Declaration>,
     ) -> Result<Self, NodeError> {
         let (config, meta, stop) = (&context.config, &context.meta, &context.stop);
         let mut tasks = JoinSet::new();
@@ -359,8 +362,7 @@ impl Node {
         let policy = security.as_ref().map(|security| security.policy.clone());
         node.start_audit(audit_log, security, &audit_run, has_new_root, &mut tasks)
             .await?;
-        if let Some(path) = &config.init_file {
-            let mut declaration = Declaration::read(path)?;
+        if let (Some(path), Some(mut declaration)) = (&config.init_file, declaration) {
             declaration.drop_contested(&context.shared_settings, meta)?;
             let settings = context.shared_settings.clone();
             let mut pending = Pending::new(declaration, node.frontend.clone(), settings, meta.clone());

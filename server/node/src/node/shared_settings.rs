@@ -7,7 +7,6 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
 use millrace_server_base::shared_settings::{Setting, SharedSettings, digest, millis};
-use millrace_server_base::text_file;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -17,16 +16,11 @@ use crate::config::NodeConfig;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn new(config: &NodeConfig, meta: Meta) -> SharedSettings {
+pub(super) fn new(config: &NodeConfig, init_text: Option<&str>, meta: Meta) -> SharedSettings {
     SharedSettings::new(meta, config.cluster.is_some(), |setting| match setting {
         Setting::BackupKeep => config.backup.as_ref().map(|schedule| millis(schedule.keep)),
         Setting::AuditRetention => config.audit_retention.map(millis),
-        // An unreadable file ends the start later.
-        Setting::InitFile => Some(digest(
-            text_file::read(config.init_file.as_ref()?)
-                .unwrap_or_default()
-                .as_bytes(),
-        )),
+        Setting::InitFile => init_text.map(|text| digest(text.as_bytes())),
         Setting::DeletionGrace => Some(millis(config.deletion_grace)),
         Setting::ReaderGrace => Some(millis(config.trims.readers)),
         Setting::TrimGrace => Some(millis(config.trims.own_batch)),

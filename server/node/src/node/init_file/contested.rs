@@ -16,7 +16,8 @@ impl Declaration {
         }
         let state = meta.state();
         for basin in &mut self.basins {
-            let Some(existing) = state.basin(&basin.name)? else {
+            // What is being deleted comes back new.
+            let Some(existing) = state.basin(&basin.name)?.filter(|it| it.deleted_at_ms.is_none()) else {
                 continue;
             };
             let of_new_streams = |defaults: &StreamConfig| StreamConfig::default().resolve(defaults);
@@ -30,10 +31,12 @@ impl Declaration {
                 }
             }
             for stream in std::mem::take(&mut basin.streams) {
-                let is_contested = state.stream(existing.id, &stream.0)?.is_some_and(|record| {
+                let found = state.stream(existing.id, &stream.0)?;
+                let is_contested = found.filter(|it| it.deletion.is_none()).is_some_and(|record| {
+                    // An omitted retention is shortened only for an unused stream.
+                    let kept = (!record.is_unused()).then_some(record.config.retention);
                     let declared = StreamConfig {
-                        // An omitted retention is never shortened.
-                        retention: stream.1.config.retention.or(Some(record.config.retention)),
+                        retention: stream.1.config.retention.or(kept),
                         ..stream.1.config
                     };
                     deletes_earlier(&declared.resolve(&defaults), &record.config)

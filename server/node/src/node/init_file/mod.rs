@@ -51,6 +51,11 @@ pub enum InitError {
 impl Declaration {
     /// JSON if the name ends in `.json` or the text begins as JSON does, which no TOML can; else TOML.
     pub fn read(path: &Path) -> Result<Self, InitError> {
+        Self::read_with_text(path).map(|(declaration, _)| declaration)
+    }
+
+    /// Also returns the text that was parsed, which the voters compare.
+    pub fn read_with_text(path: &Path) -> Result<(Self, String), InitError> {
         let text =
             text_file::read(path).map_err(|cause| InitError::Config(ConfigError::unreadable(path, cause)))?;
         let named = path
@@ -64,7 +69,7 @@ impl Declaration {
         } else {
             parse_toml(path, &text).map_err(InitError::Config)?
         };
-        spec.check()
+        Ok((spec.check()?, text))
     }
 }
 
