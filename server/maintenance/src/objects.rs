@@ -100,7 +100,7 @@ impl BackgroundTask for DeadObjects {
                 continue;
             }
             // An older copy of the metadata still needs these objects.
-            let claimed = match self.claims.before_deleting_segments(self.grace).await {
+            let claimed = match self.claims.before_deleting(self.grace).await {
                 Ok(claimed) => claimed,
                 Err(error) => {
                     tracing::info!(%error, "failed to renew the store claim; postponing deletion of unreferenced segment objects");

@@ -39,6 +39,7 @@ use futures::stream::FuturesUnordered;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_metadata::error::StoreError as DirectoryError;
+use millrace_raft::group::Meta;
 use millrace_raft::identity::Fenced;
 use millrace_raft::store::incarnations::Incarnations;
 use millrace_wal::{Claim, Claimed, Payload, Proof, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
@@ -46,7 +47,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::judge::{Verdict, judge};
-use self::spare::{COVER_NUMBER, Spare, cover};
+use self::spare::{COVER_NUMBER, SpareUse, cover};
 pub use self::voters::VoterClaims;
 use millrace_server_base::env::Env;
 
@@ -65,13 +66,6 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
 /// The same after it was full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-
-/// What a claim is renewed for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    Any,
-    DeadSegments,
-}
 
 /// Why a claim was not made.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -107,6 +101,8 @@ pub struct Claims {
     shared: Option<Arc<Shared>>,
     /// `None` on a standalone node.
     voters: Option<VoterClaims>,
+    /// Counts the flushes, compactions and manifests that were ever committed. `None` if that is not known.
+    writes: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
 struct Shared {
@@ -116,8 +112,8 @@ struct Shared {
     wals: Wals,
     /// When the last claim that counts was begun.
     begun: watch::Sender<Option<Instant>>,
-    /// Held while a claim is made.
-    making: Mutex<()>,
+    /// Held while a claim is made. Has a value from a use of the spare until the next ordinary claim.
+    making: Mutex<Option<SpareUse>>,
     /// Set once the directory has turned out to be an old copy.
     lost: watch::Sender<Option<ClaimError>>,
 }
@@ -143,6 +139,7 @@ impl Claims {
                 lost: watch::Sender::default(),
             })),
             voters: None,
+            writes: Arc::new(|| None),
         }
     }
 
@@ -154,6 +151,7 @@ impl Claims {
         Self {
             shared: None,
             voters: None,
+            writes: Arc::new(|| None),
         }
     }
 
@@ -161,6 +159,21 @@ impl Claims {
     pub fn with_voters(self, voters: VoterClaims) -> Self {
         Self {
             voters: Some(voters),
+            ..self
+        }
+    }
+
+    /// The same claims, for which one use of the spare lasts until this metadata names a new object.
+    pub fn with_metadata(self, meta: Meta) -> Self {
+        let writes = move || {
+            let channels = meta.state().channels().ok()?;
+            let of_each = channels
+                .iter()
+                .map(|it| it.flush_seq.0 + it.merge_seq.0 + it.pack_seq.0);
+            Some(of_each.sum::<u64>())
+        };
+        Self {
+            writes: Arc::new(writes),
             ..self
         }
     }
@@ -177,31 +190,36 @@ impl Claims {
     ///
     /// [`ClaimError::OldCopy`] and [`ClaimError::Fenced`] are for good: this process must write and delete nothing more.
     pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
-        self.renew_for(Purpose::Any, age).await
-    }
-
-    async fn renew_for(&self, purpose: Purpose, age: Duration) -> Result<(), ClaimError> {
-        self.renew_own(purpose, age).await?;
+        self.renew_own(age).await?;
         if let Some(voters) = &self.voters {
             voters.wait(age).await;
         }
         Ok(())
     }
 
-    /// Like [`renew`](Self::renew), and returns the proof that deleting chunks needs.
+    /// Like [`renew`](Self::renew), and returns the proof that deleting chunks and segment objects needs.
     pub async fn before_deleting(&self, age: Duration) -> Result<Claimed, ClaimError> {
         self.renew(age).await?;
         Ok(Claimed::after_renewal())
     }
 
-    /// The same for segment objects, except that one use of the spare claim lasts for as long as the store stays full.
-    /// A copy of the directory from that time can then miss records that were deleted, trimmed or expired later.
-    pub async fn before_deleting_segments(&self, age: Duration) -> Result<Claimed, ClaimError> {
-        self.renew_for(Purpose::DeadSegments, age).await?;
-        Ok(Claimed::after_renewal())
+    /// After a use of the spare, makes an ordinary claim and a new spare as soon as the store has room. Runs until it is
+    /// dropped.
+    pub async fn replace_used_spare(self) {
+        let Some(shared) = &self.shared else { return };
+        loop {
+            sleep(FULL_PAUSE).await;
+            let mut spare = shared.making.lock().await;
+            let now = Instant::now();
+            // The next renewal reports an error.
+            if spare.is_some() && shared.claim().await.is_ok() {
+                *spare = None;
+                shared.begun.send_replace(Some(now));
+            }
+        }
     }
 
-    async fn renew_own(&self, purpose: Purpose, age: Duration) -> Result<(), ClaimError> {
+    async fn renew_own(&self, age: Duration) -> Result<(), ClaimError> {
         let Some(shared) = &self.shared else { return Ok(()) };
         if let Some(error @ ClaimError::Fenced(_)) = shared.lost.borrow().clone() {
             return Err(error);
@@ -216,11 +234,11 @@ impl Claims {
             return Ok(());
         }
         loop {
-            let making = shared.making.lock().await;
+            let mut making = shared.making.lock().await;
             if is_enough() {
                 return Ok(());
             }
-            match shared.try_renew(purpose).await {
+            match shared.try_renew(&mut making, &*self.writes).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
                     tracing::info!("failed to write this node's claim because the store is full; will retry");
@@ -232,7 +250,6 @@ impl Claims {
                     return Err(error);
                 }
             }
-            // A caller with another purpose may not have to wait.
             drop(making);
             sleep(FULL_PAUSE).await;
         }
@@ -271,16 +288,20 @@ impl Claims {
 
 impl Shared {
     /// `false` if the store is full, and the spare claim does not help.
-    async fn try_renew(&self, purpose: Purpose) -> Result<bool, ClaimError> {
+    async fn try_renew(
+        &self,
+        spare: &mut Option<SpareUse>,
+        writes: &(dyn Fn() -> Option<u64> + Send + Sync),
+    ) -> Result<bool, ClaimError> {
         let (now, has_claimed) = (Instant::now(), self.begun.borrow().is_some());
         match self.claim().await {
-            Err(ClaimError::Store(error)) if error.is_full() && !has_claimed => return Ok(false),
-            Err(ClaimError::Store(error)) if error.is_full() => match self.use_spare().await? {
-                Spare::Used => {}
-                Spare::UsedBefore => return Ok(purpose == Purpose::DeadSegments),
-                Spare::Missing => return Ok(false),
-            },
-            claimed => claimed?,
+            Ok(()) => *spare = None,
+            Err(ClaimError::Store(error)) if error.is_full() => {
+                if !has_claimed || !self.use_spare(spare, writes()).await? {
+                    return Ok(false);
+                }
+            }
+            Err(error) => return Err(error),
         }
         self.begun.send_replace(Some(now));
         Ok(true)

@@ -9,6 +9,9 @@
 //!
 //! To use the spare, the directory records its incarnation and deletes everything above it. It is then the newest claim,
 //! and every earlier copy of the directory is refused. The next ordinary claim prepares a new spare.
+//!
+//! Until then the used spare counts as renewed, but only while the metadata names no new object. So a copy from that time
+//! can miss nothing but records that were deleted, trimmed or expired later: no chunk and no input of a compaction.
 
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_wal::{Claim, CreateOutcome, Payload, Proof, ReadRange, StoreError, ZoneStore, with_timeout};
@@ -18,13 +21,10 @@ use super::{ANSWER_TIMEOUT, ClaimError, Shared, look, refuse_fenced};
 const SPARE_NUMBER: u64 = 0;
 pub const COVER_NUMBER: u64 = 1;
 
-/// The outcome of [`Shared::use_spare`].
-pub enum Spare {
-    Missing,
-    /// It has just become the newest claim.
-    Used,
-    /// It has been the newest claim since an earlier call.
-    UsedBefore,
+/// This process has begun to uncover the spare.
+pub struct SpareUse {
+    /// The number of committed writes before that.
+    writes: Option<u64>,
 }
 
 pub fn cover(node: NodeId) -> Claim {
@@ -73,40 +73,55 @@ impl Shared {
     }
 
     /// Only for a process that has written a claim, so that two copies of a directory cannot both use the spare. After
-    /// an error, call it again.
-    pub(super) async fn use_spare(&self) -> Result<Spare, ClaimError> {
+    /// an error, call it again. `false` if there is no spare that counts.
+    pub(super) async fn use_spare(
+        &self,
+        used: &mut Option<SpareUse>,
+        writes: Option<u64>,
+    ) -> Result<bool, ClaimError> {
+        if used
+            .as_ref()
+            .is_some_and(|used| writes.is_none() || used.writes != writes)
+        {
+            return Ok(false);
+        }
         let store = self.wal().await.stores().remove(0);
-        let (key, mut used) = (spare_key(self.node), Spare::UsedBefore);
+        let key = spare_key(self.node);
         loop {
             let seen = look(&*store, self.node).await.map_err(ClaimError::Store)?;
             refuse_fenced(self.node, &[seen.newest])?;
             let Some(newest) = seen.newest else {
-                return Ok(Spare::Missing);
+                return Ok(false);
             };
-            if !self.incarnations(|_| Ok(())).await?.knows(newest.incarnation) {
+            let known = self.incarnations(|_| Ok(())).await?;
+            if !known.knows(newest.incarnation) {
                 return Err(ClaimError::OldCopy(self.directory.display().to_string()));
             }
             if newest.number == SPARE_NUMBER {
-                return Ok(used);
+                return Ok(used.is_some());
             }
             let read = with_timeout(ANSWER_TIMEOUT, store.get(&key, ReadRange::Full)).await;
             let Some(Ok(spare)) = read
                 .map_err(ClaimError::Store)?
                 .map(|bytes| Claim::decode(&bytes))
             else {
-                return Ok(Spare::Missing);
+                return Ok(false);
             };
+            // It was used before and could not be replaced, so copies may know it.
+            if used.is_none() && known.knows(spare.incarnation) {
+                return Ok(false);
+            }
             // The cover goes first, so that a spare under it is always unknown. The newest goes last, because this directory
             // may have forgotten the others.
             for between in seen.older.iter().filter(|it| **it != key) {
                 let deleted = store.once().delete(between, Proof::Superseded).await;
                 deleted.map_err(ClaimError::Store)?;
             }
+            used.get_or_insert(SpareUse { writes });
             self.incarnations(move |known| known.remember(spare.incarnation))
                 .await?;
             let deleted = store.once().delete(&newest.key(), Proof::Superseded).await;
             deleted.map_err(ClaimError::Store)?;
-            used = Spare::Used;
         }
     }
 }

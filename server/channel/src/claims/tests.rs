@@ -1,6 +1,7 @@
 //! Copies of one directory against the stores that they share.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
@@ -121,37 +122,62 @@ async fn the_newest_claim_is_found_on_the_last_page() {
     assert_eq!(seen.older, keys(&store).await[..4]);
 }
 
+fn fill(faults: &Faults) {
+    faults.add(Rule::new(Fault::Refuse(StoreError::Full("quota".into()))).op(Op::Create));
+}
+
+/// Whether a deletion may begin within a minute.
+async fn may_delete(claims: &Claims) -> bool {
+    let claimed = timeout(Duration::from_secs(60), claims.before_deleting(Duration::ZERO)).await;
+    claimed.map(Result::unwrap).is_ok()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_store_that_takes_no_write_is_claimed_by_deleting_and_refuses_earlier_copies() {
+    let (faults, writes) = (Faults::new(1), Arc::new(AtomicU64::new(0)));
+    let store: [Arc<dyn ZoneStore>; 1] = [Arc::new(FaultStore::new(
+        Arc::new(MemoryStore::new()),
+        faults.clone(),
+    ))];
+    let (directory, counted) = (tempfile::tempdir().unwrap(), writes.clone());
+    let own = Claims {
+        writes: Arc::new(move || Some(counted.load(Ordering::Relaxed))),
+        ..claims(directory.path(), &store)
+    };
+    own.renew(ANY_AGE).await.unwrap();
+    tokio::spawn(own.clone().replace_used_spare());
+    for _ in 0..2 {
+        let copied = copy(directory.path());
+        fill(&faults);
+        let other = claims(copied.path(), &store);
+        assert!(!may_delete(&other).await, "a start cannot use the spare");
+        assert!(may_delete(&own).await);
+        assert!(is_old_copy(other.renew(ANY_AGE).await));
+        check_stopped(NodeId(1), directory.path(), &store).await.unwrap();
+        assert!(may_delete(&own).await, "nothing was written since");
+        writes.fetch_add(1, Ordering::Relaxed);
+        assert!(!may_delete(&own).await, "a copy would miss what was rewritten");
+        faults.heal();
+        sleep(3 * FULL_PAUSE).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spare_that_could_not_be_replaced_is_not_used_again() {
     let faults = Faults::new(1);
     let store: [Arc<dyn ZoneStore>; 1] = [Arc::new(FaultStore::new(
         Arc::new(MemoryStore::new()),
         faults.clone(),
     ))];
     let directory = tempfile::tempdir().unwrap();
-    let (own, patience) = (claims(directory.path(), &store), Duration::from_secs(60));
-    for _ in 0..2 {
+    let own = claims(directory.path(), &store);
+    for is_fresh in [true, false] {
         own.renew(Duration::ZERO).await.unwrap();
-        let copied = copy(directory.path());
-        faults.add(Rule::new(Fault::Refuse(StoreError::Full("quota".into()))).op(Op::Create));
-        let other = claims(copied.path(), &store);
-        assert!(
-            timeout(patience, other.renew(ANY_AGE)).await.is_err(),
-            "a start cannot use the spare"
-        );
-        timeout(patience, own.before_deleting(Duration::ZERO))
-            .await
-            .unwrap()
-            .unwrap();
-        assert!(is_old_copy(other.renew(ANY_AGE).await));
-        check_stopped(NodeId(1), directory.path(), &store).await.unwrap();
-        let (chunks, segments) = tokio::join!(
-            timeout(patience, own.before_deleting(Duration::ZERO)),
-            timeout(patience / 2, own.before_deleting_segments(Duration::ZERO))
-        );
-        assert!(chunks.is_err(), "chunks wait for a new claim");
-        segments.unwrap().unwrap();
         faults.heal();
+        fill(&faults);
+        assert_eq!(may_delete(&own).await, is_fresh);
+        faults.heal();
+        faults.add(Rule::new(Fault::FailBefore).op(Op::Delete));
     }
 }
 

@@ -46,6 +46,7 @@ impl Storage {
         let mut claims = match (config.metadata, &config.data_dir) {
             (MetadataMode::Disk, Some(data_dir)) if !context.role.is_transient() => {
                 Claims::new(context.node, data_dir.clone(), context.env.clone(), wals.clone())
+                    .with_metadata(context.meta.clone())
             }
             _ => Claims::not_needed(),
         };

@@ -131,6 +131,7 @@ impl Components<'_> {
         // Renew early, because a channel's takeover waits for it. The takeover also reports a failure.
         let renewing = claims.clone();
         tasks.spawn(async move { drop(renewing.renew(Duration::MAX).await) });
+        tasks.spawn(claims.clone().replace_used_spare());
         let reclaiming =
             millrace_server_stores::replace::claim_after_replacements(claims.clone(), wals.clone());
         tasks.spawn(reclaiming);
