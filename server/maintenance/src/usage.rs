@@ -191,7 +191,11 @@ impl StorageUsage {
         }
         self.reports.note_stored(minute, changed);
         self.reports.send().await?;
-        if minute >= self.fold_at {
+        if let Some(minute) = self
+            .reports
+            .folding_minute()
+            .filter(|minute| *minute >= self.fold_at)
+        {
             self.fold(used, minute).await?;
             self.fold_at = minute + FOLD_EVERY;
         }

@@ -420,6 +420,20 @@ mod tests {
     }
 
     #[test]
+    fn a_further_jump_waits_for_an_hour_of_its_own() {
+        let (dir, machine) = (tempfile::tempdir().unwrap(), Machine::new());
+        let file = dir.path().join("clock");
+        started(&machine, &file, 100);
+        for (day, trusted_day) in [(101, 100), (130, 101), (130, 101), (130, 130)] {
+            machine.set(day);
+            let clock = CellClock::alone_with(machine.clone(), file.clone());
+            machine.pass(past::DOUBT_MS * 3 / 5);
+            clock.note();
+            assert_eq!(clock.time_for_deadline(0).unwrap() / DAY_MS, trusted_day);
+        }
+    }
+
+    #[test]
     fn a_clock_that_is_corrected_within_the_hour_leaves_no_trace() {
         let (dir, machine) = (tempfile::tempdir().unwrap(), Machine::new());
         let file = dir.path().join("clock");

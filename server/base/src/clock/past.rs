@@ -3,7 +3,7 @@
 //! ```text
 //! seen 1766200000000                              when the node looked at its clock for the last time
 //! leap 1764000000000 1766199000000 2073600000     from when until when stamps were too early, and by how much at most
-//! waited 120000                                   how long the node has run since a jump that it still doubts
+//! leap 0 0 0 doubt 86400000 120000                a doubted jump, and the time run since. An empty leap to older releases
 //! ```
 //!
 //! A machine without a battery starts with the time at which it was switched off, or with one of decades ago, until
@@ -27,12 +27,22 @@ const LEAPS_MAX: usize = 1000;
 /// A longer time between two runs is doubted, for as long.
 pub const DOUBT_MS: u64 = 3_600_000;
 
+const DOUBT_LINE: &str = "leap 0 0 0 doubt ";
+
+/// A time between two runs that does not count yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Doubt {
+    by_ms: u64,
+    /// How long the node has run since.
+    waited_ms: u64,
+}
+
 /// The contents of the file.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Saved {
     seen_ms: u64,
     leaps: Vec<Leap>,
-    waited_ms: Option<u64>,
+    doubt: Option<Doubt>,
 }
 
 /// What was stamped `from_ms` or later, and before `until_ms`, may be younger by `by_ms` than it looks.
@@ -66,8 +76,8 @@ pub struct Past {
     leaps: Vec<Leap>,
     /// Of this one, which goes by what the clock would show without it.
     own_leap: Mutex<Option<Leap>>,
-    /// Set if the time since `seen_ms` is doubted: for how long earlier processes have done that.
-    waited_ms: Option<u64>,
+    /// At the start. If an earlier process began it, the clock may have jumped further since.
+    doubt: Option<Doubt>,
 }
 
 impl Past {
@@ -76,7 +86,7 @@ impl Past {
         let Saved {
             seen_ms,
             leaps,
-            waited_ms,
+            doubt,
         } = match read(&file) {
             Ok(known) => known,
             Err(error) => {
@@ -102,7 +112,10 @@ impl Past {
             );
         }
         Self {
-            waited_ms: is_doubted.then(|| waited_ms.unwrap_or(0)),
+            doubt: is_doubted.then(|| Doubt {
+                by_ms: doubt.map_or(u64::MAX, |it| it.by_ms).min(own_ms - seen_ms),
+                waited_ms: doubt.map_or(0, |it| it.waited_ms),
+            }),
             file,
             seen_ms,
             started_ms: own_ms.max(seen_ms),
@@ -114,13 +127,22 @@ impl Past {
     /// While the time between the last run and this one is doubted: the time without it. `unset_ms` is what the clock
     /// would show if nobody had set it since the start.
     pub fn undoubted_ms(&self, unset_ms: u64) -> Option<u64> {
-        self.waited_until(unset_ms)?;
-        Some(self.seen_ms + unset_ms.saturating_sub(self.started_ms))
+        self.doubt_at(unset_ms).map(|(_, undoubted_ms)| undoubted_ms)
     }
 
-    fn waited_until(&self, unset_ms: u64) -> Option<u64> {
-        let waited_ms = self.waited_ms? + unset_ms.saturating_sub(self.started_ms);
-        (waited_ms < DOUBT_MS).then_some(waited_ms)
+    /// A further jump during a doubt waits for an hour of its own afterwards.
+    fn doubt_at(&self, unset_ms: u64) -> Option<(Doubt, u64)> {
+        let (first, running_ms) = (self.doubt?, unset_ms.saturating_sub(self.started_ms));
+        let waited_ms = first.waited_ms.saturating_add(running_ms);
+        if waited_ms < DOUBT_MS {
+            return Some((Doubt { waited_ms, ..first }, self.seen_ms + running_ms));
+        }
+        let further = Doubt {
+            by_ms: self.started_ms - self.seen_ms - first.by_ms,
+            waited_ms: waited_ms - DOUBT_MS,
+        };
+        (further.by_ms > DOUBT_MS && further.waited_ms < DOUBT_MS)
+            .then_some((further, self.seen_ms + first.by_ms + running_ms))
     }
 
     /// Whether the clock has stepped ahead since the last [`note`](Self::note).
@@ -149,7 +171,7 @@ impl Past {
                 .min(self.undoubted_ms(unset_ms).unwrap_or(unset_ms))
                 .max(self.seen_ms),
             leaps: kept.to_vec(),
-            waited_ms: self.waited_until(unset_ms),
+            doubt: self.doubt_at(unset_ms).map(|(doubt, _)| doubt),
         };
         write_durably(&self.file, encode(&saved).as_bytes())
     }
@@ -176,13 +198,21 @@ fn encode(saved: &Saved) -> String {
         .map(|leap| format!("leap {} {} {}\n", leap.from_ms, leap.until_ms, leap.by_ms));
     std::iter::once(format!("seen {}\n", saved.seen_ms))
         .chain(lines)
-        .chain(saved.waited_ms.map(|ms| format!("waited {ms}\n")))
+        .chain(
+            saved
+                .doubt
+                .map(|it| format!("{DOUBT_LINE}{} {}\n", it.by_ms, it.waited_ms)),
+        )
         .collect()
 }
 
 fn decode(text: &str) -> Option<Saved> {
-    let (text, waited_ms) = match text.split_once("waited ") {
-        Some((text, waited)) => (text, Some(waited.trim_end().parse().ok()?)),
+    let (text, doubt) = match text.split_once(DOUBT_LINE) {
+        Some((text, doubt)) => {
+            let (by, waited) = doubt.trim_end().split_once(' ')?;
+            let (by_ms, waited_ms) = (by.parse().ok()?, waited.parse().ok()?);
+            (text, Some(Doubt { by_ms, waited_ms }))
+        }
         None => (text, None),
     };
     let mut lines = text.lines();
@@ -198,7 +228,7 @@ fn decode(text: &str) -> Option<Saved> {
     Some(Saved {
         seen_ms,
         leaps: lines.map(leap).collect::<Option<_>>()?,
-        waited_ms,
+        doubt,
     })
 }
 
@@ -226,11 +256,15 @@ mod tests {
             until_ms,
             by_ms,
         };
-        for (waited_ms, last_line) in [(None, ""), (Some(4), "waited 4\n")] {
+        let doubt = Doubt {
+            by_ms: 8,
+            waited_ms: 4,
+        };
+        for (doubt, last_line) in [(None, ""), (Some(doubt), "leap 0 0 0 doubt 8 4\n")] {
             let saved = Saved {
                 seen_ms: 7,
                 leaps: vec![leap(5, 9, 3), leap(12, 100, 70)],
-                waited_ms,
+                doubt,
             };
             let text = encode(&saved);
             assert_eq!(text, format!("seen 7\nleap 5 9 3\nleap 12 100 70\n{last_line}"));

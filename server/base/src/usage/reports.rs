@@ -74,10 +74,15 @@ impl Reports {
         minute_of(self.clock.records_ms())
     }
 
-    /// The minute by which storage is noted and usage is folded: no leap of a clock brings it forward. `None` until this
+    /// The minute by which storage is noted: no leap of a clock brings it forward. `None` until this
     /// node was told the time.
     pub fn settled_minute(&self) -> Option<u32> {
         self.clock.earlier_ms().map(minute_of)
+    }
+
+    /// The minute by which old usage is folded and deleted. It is earlier while a long stop is doubted.
+    pub fn folding_minute(&self) -> Option<u32> {
+        self.clock.time_for_deadline(0).map(minute_of)
     }
 
     /// Waits until another `interval` of the clock is over, and queues a report of its counts.

@@ -33,7 +33,7 @@ impl Frontend {
             return Err(ServiceError::invalid("expires_at must be in the future"));
         }
         // The commands below delete expired tokens, which takes a time that every trusted clock has passed.
-        let now_ms = self.clock.time_for_deadline(0).unwrap_or(0);
+        let now_ms = self.clock.time_for_age(0).unwrap_or(0);
         let (issuers, quotas) = self.token_quotas(token.issuers, now_ms).await?;
         let secret = match &token.expires_at {
             Some(expiry) => Secret::expiring(&self.env, expiry.ms()),
