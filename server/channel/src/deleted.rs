@@ -15,9 +15,11 @@ use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
 #[derive(Default)]
 pub(super) struct Deleted {
     queue: VecDeque<CloseStreamlet>,
-    is_in_flight: bool,
     /// Streams that answer nothing more, and wait for their last chunks.
     undurable: BTreeSet<StreamId>,
+    in_flight: Vec<StreamId>,
+    /// The streams that are queued or in flight, so that a reminder or request meanwhile queues nothing.
+    pending: BTreeSet<StreamId>,
 }
 
 impl ChannelTask {
@@ -46,6 +48,9 @@ impl ChannelTask {
     pub fn close_deleted(&mut self, streams: Vec<(StreamId, StreamletId)>) {
         for (stream, streamlet) in streams {
             self.waiting.deleted.undurable.remove(&stream);
+            if !self.waiting.deleted.pending.insert(stream) {
+                continue;
+            }
             self.waiting.deleted.queue.push_back(CloseStreamlet {
                 stream,
                 streamlet,
@@ -53,7 +58,7 @@ impl ChannelTask {
                 epoch: self.epoch,
             });
         }
-        if !self.waiting.deleted.is_in_flight {
+        if self.waiting.deleted.in_flight.is_empty() {
             self.close_next_group();
         }
     }
@@ -61,10 +66,16 @@ impl ChannelTask {
     /// Call it only when no group is in flight.
     pub(super) fn close_next_group(&mut self) {
         let Deleted {
-            queue, is_in_flight, ..
+            queue,
+            in_flight,
+            pending,
+            ..
         } = &mut self.waiting.deleted;
+        for stream in in_flight.drain(..) {
+            pending.remove(&stream);
+        }
         let streams: Vec<_> = queue.drain(..queue.len().min(BULK_STREAMS_MAX)).collect();
-        *is_in_flight = !streams.is_empty();
+        in_flight.extend(streams.iter().map(|one| one.stream));
         if streams.is_empty() {
             return;
         }
@@ -83,7 +94,7 @@ impl ChannelTask {
     }
 }
 
-pub(super) async fn close(meta: &Meta, command: Command) {
+async fn close(meta: &Meta, command: Command) {
     while let Err(error) = meta.propose(command.clone()).await {
         if !error.retryable() {
             tracing::warn!(%error, "failed to close a deleted stream");

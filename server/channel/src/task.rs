@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId};
-use millrace_metadata::command::{ActivateStream, CloseStreamlet, DeactivateStream};
+use millrace_metadata::command::{ActivateStream, DeactivateStream};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::refused::Refused;
@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::append_queue::AppendQueue;
 use super::brought::Brought;
-use super::deleted::{self, Deleted};
+use super::deleted::Deleted;
 use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
 use super::grouping::Grouping;
@@ -595,23 +595,10 @@ impl ChannelTask {
     /// A stream that is being deleted and not open here has nothing in flight. If its streamlet is still this
     /// channel's, nobody else will close it.
     fn refuse_deleting(&mut self, stream: StreamId, record: &StreamRecord, requests: Vec<Request>) {
-        let Some(open) = record.open.filter(|open| open.channel == self.id) else {
-            return refuse_all(requests, &Refusal::Deleting);
-        };
-        let (meta, channel, epoch) = (self.meta.clone(), self.id, self.epoch);
-        let command = CloseStreamlet {
-            stream,
-            streamlet: open.streamlet,
-            channel,
-            epoch,
-        };
-        self.waiting.park(stream, requests, async move {
-            deleted::close(&meta, command.into()).await;
-            JobDone::Refuse {
-                stream,
-                refusal: Refusal::Deleting,
-            }
-        });
+        if let Some(open) = record.open.filter(|open| open.channel == self.id) {
+            self.close_deleted(vec![(stream, open.streamlet)]);
+        }
+        refuse_all(requests, &Refusal::Deleting);
     }
 
     /// `Some` if the channel cannot go on.
