@@ -423,7 +423,7 @@ paths:
           schema: {type: string, enum: [append-ops, append-throughput, read-ops, read-throughput, basin-ops, storage]}
         - name: byte_hours
           in: query
-          description: With `storage`, returns the accumulation `byte_hours` instead of the size at the end of each hour. It lags by 15 seconds.
+          description: With `storage`, returns the accumulation `byte_hours` instead of the size at the end of each hour. It lags by 15 seconds, and by up to a minute more below cluster version 6.
           schema: {type: boolean, default: false}
       responses:
         "200": {$ref: "#/components/responses/Usage"}

@@ -50,7 +50,9 @@ impl BackgroundTask for Gaps {
 pub(super) async fn begin_run(context: &NodeContext) -> Result<Run, MetaError> {
     let run = Run::new(context.meta.clone(), &context.env);
     let recorded = context.meta.state().security()?.and_then(|it| it.audit);
-    if context.config.audit.is_some() || (context.in_cluster && recorded.is_some()) {
+    let is_audited = context.config.audit.is_some() || (context.in_cluster && recorded.is_some());
+    // The others replace no root token, and each of their failed starts would leave a run of its own.
+    if is_audited && !context.role.is_transient() {
         retry(|| run.open()).await?;
     }
     Ok(run)

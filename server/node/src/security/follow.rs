@@ -9,7 +9,7 @@ use millrace_metadata::record::Security;
 use millrace_raft::error::MetaError;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::patience::retry;
+use millrace_server_base::patience::MayPass;
 use millrace_server_base::shared_settings::{Keep, SharedSettings};
 use millrace_server_service::audit::{self, Audit};
 use millrace_server_service::auth::Tokens;
@@ -145,11 +145,18 @@ impl Auditing {
     /// Applies `audit-retention` when the voters' values or the voters change. Returns the time until the next step.
     async fn follow_retention(&mut self) -> Duration {
         let Some(basin) = &self.basin else { return INTERVAL };
-        let wanted = self.policy.audit_retention(&self.settings).unwrap_or_default();
+        let read = || self.policy.audit_retention(&self.settings).unwrap_or_default();
+        if read() == self.retention || self.policy.meta.linearize().await.is_err() {
+            return INTERVAL;
+        }
+        // Read again for each attempt, because a voter may have declared a longer time meanwhile.
+        let wanted = read();
         if wanted.is_some()
-            && wanted != self.retention
-            && let Err(error) = retry(|| audit::configure(&self.frontend, basin, wanted)).await
+            && let Err(error) = audit::configure(&self.frontend, basin, wanted).await
         {
+            if error.may_pass() {
+                return INTERVAL;
+            }
             tracing::warn!(%error, "failed to apply audit-retention; will retry");
             return AUDIT_PAUSE;
         }

@@ -119,7 +119,15 @@ impl Frontend {
         asked: Asked,
     ) -> Result<Vec<Metric>, ServiceError> {
         // Before the metadata is brought up to date, so that it has every reading until then.
-        let settled_secs = (self.clock.earlier_ms().unwrap_or(0) / 1000).saturating_sub(SETTLE_SECS);
+        let mut settled_secs = (self.clock.earlier_ms().unwrap_or(0) / 1000).saturating_sub(SETTLE_SECS);
+        if !self
+            .meta
+            .version()
+            .is_ok_and(|version| version.has(Feature::AccruedStorage))
+        {
+            // A reading then counts from the start of its minute.
+            settled_secs -= settled_secs % 60;
+        }
         let period = self.period(asked).await?;
         let state = self.meta.state();
         let metrics = match set.counted() {

@@ -285,12 +285,8 @@ impl Here {
             MetadataMode::Disk => Duration::ZERO,
             MetadataMode::Store => config.trims.readers,
         };
-        let claims = match (config.metadata, &config.data_dir) {
-            (MetadataMode::Disk, Some(dir)) => {
-                Claims::new(meta.node(), dir.clone(), env.clone(), cell.wals.clone())
-            }
-            _ => Claims::not_needed(),
-        };
+        // A claim would lock the real node out if this directory is a copy, and could not be written to a full store.
+        let claims = Claims::not_needed();
         Ok((Maintenance::new(cell, claims, grace), looking))
     }
 }
