@@ -592,6 +592,7 @@ async fn an_ephemeral_node_writes_no_file_and_ends_with_its_input() {
         scratch,
         url: String::new(),
         has_http1_proxy: false,
+        proxy_name: "test",
     };
     assert_eq!(
         shell
