@@ -114,7 +114,11 @@ async fn through_nginx_an_append_starts_at_once_and_takes_two_requests_per_batch
 async fn commands_that_need_http2_say_so() {
     let (mut shell, _, _server) = Shell::start(&[]).await;
     shell.has_http1_proxy = true;
-    for args in ["copy $PROXY $S2_BASIN_ENDPOINT", "bench", "bench --protocol grpc"] {
+    for args in [
+        "copy $PROXY $S2_BASIN_ENDPOINT",
+        "bench append",
+        "bench append --protocol grpc",
+    ] {
         let ran = shell.run_with_race(args, |_| false, "", None).await;
         ran.assert_fails("speaks HTTP/2");
     }
