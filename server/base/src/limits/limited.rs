@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::meter::{Each, Exceeded};
 use super::named::Named;
-use super::rules::Kind;
 use super::{LimitKey, Shared, StorageClaim, StorageRoom};
 use crate::error::ServiceError;
 
@@ -41,14 +40,10 @@ pub struct LimitedSession(Limited);
 
 /// What an append has taken of the rates. It is given back if the append is certainly not applied: when this is dropped
 /// before [`Self::sent`], or after a rejection of this append or of an earlier one in its session.
-///
-/// Tokens still pay for an append that fails by the caller's fault, so that nobody can send those without limit. The basin
-/// and the stream do not, or a writer that was fenced out could use up the rate of its successor.
 pub struct Charge {
     limited: Limited,
     amounts: Each<u64>,
     sent: bool,
-    is_callers_fault: bool,
 }
 
 impl Charge {
@@ -59,16 +54,10 @@ impl Charge {
     }
 
     /// The append has ended like this.
-    pub fn settle<T>(mut self, outcome: &Result<T, ServiceError>) {
-        if let Some(error) = outcome.as_ref().err().filter(|error| !error.may_have_happened()) {
+    pub fn settle<T>(self, outcome: &Result<T, ServiceError>) {
+        if outcome.as_ref().is_err_and(|error| !error.may_have_happened()) {
             self.limited.0.rejected.store(true, Relaxed);
-            self.is_callers_fault = error.is_callers_fault();
         }
-    }
-
-    /// The append is certainly not applied, by the caller's fault.
-    pub fn reject(mut self) {
-        (self.sent, self.is_callers_fault) = (false, true);
     }
 
     /// The append is certainly not applied.
@@ -82,7 +71,6 @@ impl Drop for Charge {
         if !self.sent || self.limited.0.rejected.load(Relaxed) {
             self.limited
                 .names()
-                .filter(|it| !self.is_callers_fault || it.name.kind() != Kind::Token)
                 .for_each(|it| it.meter.give_back(&self.amounts));
         }
     }
@@ -127,14 +115,6 @@ impl Limited {
         self.check_storage(batch)?;
         let recheck = batch.conditions().map_or(Duration::MAX, |_| PRODUCER_RECHECK);
         self.retry(patience, recheck, || self.charge(batch)).await
-    }
-
-    /// Charges the tokens for an append of so many bytes that could not be decoded.
-    pub fn charge_malformed(&self, bytes: usize) {
-        let now = Instant::now();
-        for token in self.names().filter(|it| it.name.kind() == Kind::Token) {
-            token.meter.take(&[bytes as u64, 1, 0], now);
-        }
     }
 
     /// Refuses an append of about `bytes` if too much was appended before. Takes nothing.
@@ -262,7 +242,6 @@ impl Limited {
             limited: self.clone(),
             amounts,
             sent: false,
-            is_callers_fault: false,
         })
     }
 
@@ -303,11 +282,6 @@ impl LimitedSession {
             Err(exceeded) if exceeded.after > patience => Err(self.0.too_much(exceeded)),
             Err(exceeded) => Ok(Some(exceeded.after)),
         }
-    }
-
-    /// See [`Limited::charge_malformed`].
-    pub fn charge_malformed(&self, bytes: usize) {
-        self.0.charge_malformed(bytes);
     }
 
     /// How long to wait before the next batch, if too much was read.

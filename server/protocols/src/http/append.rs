@@ -46,9 +46,7 @@ pub(super) async fn records(
         }
         ContentType::Protobuf => {
             let received = body::receive(&budget, &parts.headers, body, Kind::Protobuf).await?;
-            let len = received.bytes.len();
-            let batch = AppendBatch::decode(received.bytes).inspect_err(|_| budget.charge_malformed(len))?;
-            (batch, received.lease)
+            (AppendBatch::decode(received.bytes)?, received.lease)
         }
         _ => {
             let format = headers::format(&parts.headers)?;

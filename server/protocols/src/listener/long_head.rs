@@ -7,14 +7,18 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use millrace_server_base::memory::Account;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::time::sleep;
 
 use super::peer::Peer;
 
 /// The size of hyper's first buffer, which every connection has.
 const SHORT_BYTES: usize = 8 * 1024;
+/// How long a connection may keep a slot. Otherwise a few idle ones could block all long heads from their address.
+const SLOT_TIME: Duration = Duration::from_secs(5);
 
 pub(super) struct HeadLimited<T> {
     io: T,
@@ -42,9 +46,15 @@ impl<T: AsyncRead + Unpin> AsyncRead for HeadLimited<T> {
         let mut head = peer.head.lock();
         if head.bytes >= SHORT_BYTES {
             ready!(head.slot.get_or_insert_with(|| slots.lease()).poll_grow(cx, 1));
+            let expiry = head.expiry.get_or_insert_with(|| Box::pin(sleep(SLOT_TIME)));
+            if expiry.as_mut().poll(cx).is_ready() {
+                head.slot = None;
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
         }
         let before = buf.filled().len();
-        ready!(Pin::new(io).poll_read(cx, buf))?;
+        // A longer read could bring a long head behind a short one.
+        ready!(Pin::new(&mut io.take(SHORT_BYTES as u64)).poll_read(cx, buf))?;
         head.bytes += buf.filled().len() - before;
         Poll::Ready(Ok(()))
     }
@@ -74,5 +84,49 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for HeadLimited<T> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.slots = None;
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+    use millrace_server_base::memory::{Budget, Client};
+    use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::listener::http1::serve;
+    use crate::listener::routes::Routes;
+
+    const SHORT: &str = "GET / HTTP/1.1\r\n\r\n";
+
+    async fn send(slots: &Budget, text: &str) -> DuplexStream {
+        let ((mut client, server), peer) = (duplex(1 << 20), Peer::alone());
+        let io = HeadLimited::new(server, peer.clone(), slots.of(Client::Local));
+        let routes = Routes::new(Router::new().route("/", get(|| async {})));
+        tokio::spawn(serve(io, routes, peer, Duration::from_secs(75)));
+        client.write_all(text.as_bytes()).await.unwrap();
+        sleep(Duration::from_millis(10)).await;
+        client
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_head_waits_until_an_incomplete_one_has_lost_its_slot() {
+        let slots = Budget::new("long_heads", 1, Duration::ZERO);
+        let long = format!("GET / HTTP/1.1\r\ncookie: {}\r\n", "c".repeat(18_000));
+        let (began, mut open) = (Instant::now(), Vec::new());
+        // Pipelined requests make hyper's reads longer.
+        open.push(send(&slots, &(SHORT.repeat(2000) + &long)).await);
+        for (request, waits) in [(SHORT.to_owned(), Duration::ZERO), (long + "\r\n", SLOT_TIME)] {
+            let (mut client, mut status) = (send(&slots, &request).await, [0; 12]);
+            client.read_exact(&mut status).await.unwrap();
+            assert_eq!(
+                (&status, began.elapsed().as_secs()),
+                (b"HTTP/1.1 200", waits.as_secs())
+            );
+            open.push(client);
+        }
+        assert_eq!(slots.used(), 0);
     }
 }

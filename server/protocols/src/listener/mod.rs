@@ -116,11 +116,8 @@ impl Server {
                 tls,
                 idle_timeout: limits.idle_timeout,
                 wide: Budget::new("wide", limits.wide.min(usize::MAX / 2), Duration::ZERO),
-                long_heads: Budget::new(
-                    "long_heads",
-                    limits.long_heads.min(usize::MAX / 2),
-                    Duration::ZERO,
-                ),
+                long_heads: (limits.long_heads < usize::MAX)
+                    .then(|| Budget::new("long_heads", limits.long_heads, Duration::ZERO)),
                 narrow_window: limits.narrow_window,
                 in_flight: limits.in_flight,
                 streams: limits
@@ -240,7 +237,7 @@ struct Connection {
     /// See [`ConnectionLimits::wide`]. Each address has a share.
     wide: Budget,
     /// The same for [`ConnectionLimits::long_heads`].
-    long_heads: Budget,
+    long_heads: Option<Budget>,
     narrow_window: u32,
     in_flight: u32,
     streams: Option<Budget>,
@@ -280,7 +277,8 @@ impl Connection {
         };
         let sniffed = async {
             let mut sniffed = sniff::sniff(io, self.idle_timeout).await?.map_http1(|io| {
-                let slots = self.long_heads.of(Client::of(peer.addr.ip()));
+                let Some(slots) = &self.long_heads else { return io };
+                let slots = slots.of(Client::of(peer.addr.ip()));
                 Box::new(HeadLimited::new(io, peer.clone(), slots)) as BoxedIo
             });
             if let (Sniffed::Http1(io), Some(_)) = (&mut sniffed, &self.tls) {

@@ -491,38 +491,3 @@ async fn an_http_1_0_response_without_a_length_is_reset_unless_it_is_complete() 
         );
     }
 }
-
-#[tokio::test]
-async fn a_long_head_waits_for_a_slot_and_a_short_one_does_not() {
-    let any_port = ([127, 0, 0, 1], 0).into();
-    let listener = Env::system().network.listen(any_port).await.unwrap();
-    let limits = ConnectionLimits {
-        long_heads: 1,
-        ..ConnectionLimits::default()
-    };
-    let server = Server::start(listener, None, router(), limits).unwrap();
-    let addr = server.local_addr();
-    let served = Served { server, addr };
-    let begin = async |path: &str| {
-        let mut stream = served.connect().await;
-        let head = format!("GET {path} HTTP/1.1\r\ncookie: {}\r\n", "c".repeat(60_000));
-        stream.write_all(head.as_bytes()).await.unwrap();
-        stream
-    };
-    // The test and the server share one thread, so the server has read all that it may before it answers twice.
-    let short = async || {
-        for _ in 0..2 {
-            let answer = served.exchange(b"GET /version HTTP/1.0\r\n\r\n").await;
-            assert!(answer.contains(" 200 "), "{answer}");
-        }
-    };
-    let mut incomplete = begin("/never").await;
-    short().await;
-    let mut complete = begin("/version").await;
-    complete.write_all(b"\r\n").await.unwrap();
-    short().await;
-    assert!(complete.try_read(&mut [0]).is_err(), "it has not waited");
-    // The slot is free once the head is complete, although the request goes on.
-    incomplete.write_all(b"\r\n").await.unwrap();
-    assert!(read_all(&mut complete).await.contains(" 200 "));
-}

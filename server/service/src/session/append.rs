@@ -103,7 +103,7 @@ async fn take_inputs<P: Protocol>(
         return;
     }
     while let Ok(room) = owed.room().await {
-        let submitted = match next_input(&mut ended, session, protocol).await {
+        let submitted = match next_input(&mut ended, protocol).await {
             Ok(None) => return,
             // Boxed, so that the many sessions that wait for an input have no room for it.
             Ok(Some(first)) => Box::pin(submit_received(
@@ -117,7 +117,8 @@ async fn take_inputs<P: Protocol>(
     }
 }
 
-/// Without this, a client over its rate could have a batch decoded for each session that it opens.
+/// Waits until the appends before the session are paid for, so that opening sessions is no fast way to have batches decoded.
+/// It does not ask again, because busy sessions could then keep a new one out.
 async fn wait_for_rates(
     session: &AppendSession,
     ended: impl Future<Output = ServiceError>,
@@ -146,10 +147,7 @@ async fn submit_received<P: Protocol>(
                 inputs.push(input);
             }
             Ok(None) => break,
-            Err(failure) => {
-                session.charge_malformed();
-                decoded = Err(failure);
-            }
+            Err(failure) => decoded = Err(failure),
         }
     }
     loop {
@@ -170,13 +168,12 @@ async fn submit_received<P: Protocol>(
 /// The next input, or the failure that ends the session, which may come from outside.
 async fn next_input<P: Protocol>(
     ended: impl Future<Output = ServiceError>,
-    session: &AppendSession,
     protocol: &mut P,
 ) -> Result<Option<SessionInput>, P::Failure> {
     tokio::select! {
         biased;
         why = ended => Err(why.into()),
-        input = protocol.next() => input.inspect_err(|_| session.charge_malformed()),
+        input = protocol.next() => input,
     }
 }
 
