@@ -34,7 +34,11 @@ class Layers(unittest.TestCase):
                 self.assertEqual(len(list(layers.unproven_deletes(root))), is_refused)
 
     def test_modules_that_import_each_other_are_a_cycle(self) -> None:
-        for text, is_cycle in [("use crate::a::A;\n", True), ("use super::{a::A, c};\n", True), ("// crate::a\n", False)]:
+        for text, is_cycle in [
+            ("use crate::a::A;\n", True),
+            ("use super::{a::A, c};\n", True),
+            ("// crate::a\n", False),
+        ]:
             with self.subTest(text):
                 root = self.crate({"lib.rs": "mod a;\nmod b;\n", "a.rs": "use crate::b::B;\n", "b.rs": text})
                 self.assertEqual(bool(layers.cycle(root)), is_cycle)
