@@ -1,5 +1,6 @@
 //! One node with other settings deletes nothing that the voters keep.
 
+use std::path::Path;
 use std::time::Duration;
 
 use millrace_api::config::{RetentionPolicy, StreamConfig};
@@ -118,6 +119,16 @@ async fn a_retention_is_shortened_by_the_last_voter_and_lengthened_by_the_first(
     cell.stop_all().await;
 }
 
+/// A voter without an init file would not disagree with any.
+fn with_other_file(dir: &Path) -> impl Fn(Settings) -> Settings + Send + Sync + use<> {
+    let other = dir.join("other.toml");
+    std::fs::write(&other, "[[basins]]\nname = 'other-basin'").unwrap();
+    move |settings| Settings {
+        init_file: Some(other.clone()),
+        ..settings
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_retried_entry_of_one_init_file_does_not_shorten_a_retention() {
     let dir = tempfile::tempdir().unwrap();
@@ -125,7 +136,7 @@ async fn a_retried_entry_of_one_init_file_does_not_shorten_a_retention() {
     let entry = "streams = [{ name = 's', config = { retention_policy = '1d' } }]";
     std::fs::write(&init, format!("[[basins]]\nname = 'test-basin'\n{entry}")).unwrap();
     std::fs::write(&limits, "[basins.'*']\nstreams = 0").unwrap();
-    let mut cell = finalized(|settings| settings).await;
+    let mut cell = finalized(with_other_file(dir.path())).await;
     restart(&mut cell, 0, move |settings| Settings {
         init_file: Some(init.clone()),
         limits: Some(limits.clone()),
@@ -145,9 +156,10 @@ async fn one_init_file_configures_what_was_deleted_but_shortens_no_unused_stream
     let text = "[[basins]]\nname = 'test-basin'\n\
                 streams = [{ name = 'deleted', config = { retention_policy = '1d' } }, { name = 'unused' }]";
     std::fs::write(&init, text).unwrap();
-    let mut cell = finalized(|settings| Settings {
+    let with_file = with_other_file(dir.path());
+    let mut cell = finalized(move |settings| Settings {
         deletion_grace: Some(Duration::from_secs(30)),
-        ..settings
+        ..with_file(settings)
     })
     .await;
     let long = StreamConfig {

@@ -19,7 +19,7 @@ use crate::upgrade::shown::everything;
 use crate::upgrade::then::Then;
 
 /// What nodes have said when they have done everything that they do for each other.
-const SAID: [&str; 22] = [
+const SAID: [&str; 21] = [
     "millrace.raft.v1.AppendRequest.entries",
     "millrace.raft.v1.VoteRequest.vote",
     "millrace.raft.v1.ReadIndexResponse.index",
@@ -39,7 +39,6 @@ const SAID: [&str; 22] = [
     "millrace.peer.v1.Read.seq_num",
     "millrace.peer.v1.Position.seq_num",
     "millrace.zone.v1.CreateRequest.piece",
-    "millrace.zone.v1.DeleteRequest.key",
     "millrace.cache.v1.PagesRequest.object",
     "s2.v1.AppendInput.records",
 ];
@@ -130,11 +129,15 @@ impl Members {
         assert!(checked["objects"].as_u64() > Some(0), "{checked}");
     }
 
-    /// Works until the nodes have sent every message in [`SAID`], and have deactivated a stream.
+    /// Works until the nodes have sent every message in [`SAID`], and have deactivated a stream and deleted an object.
     async fn send_every_message(&self, version: u32) {
         let deactivation = match version {
             ..3 => "millrace.raft.v1.Command.deactivate_stream",
             _ => "millrace.raft.v1.Command.deactivate_streams",
+        };
+        let deletion = match version {
+            ..5 => "millrace.zone.v1.DeleteRequest.key",
+            _ => "millrace.zone.v1.WriteRequest.delete",
         };
         let life = Life::new(self.urls(), "afterwards");
         life.begin().await.expect("a life as before");
@@ -145,7 +148,7 @@ impl Members {
             everything(&self.running[0].url).await;
             let unsaid: Vec<_> = SAID
                 .into_iter()
-                .chain([deactivation])
+                .chain([deactivation, deletion])
                 .filter(|said| !self.tap.has_heard(said))
                 .collect();
             if unsaid.is_empty() { Ok(()) } else { Err(unsaid) }
