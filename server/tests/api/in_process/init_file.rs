@@ -112,7 +112,7 @@ async fn an_audit_log_that_is_being_deleted_delays_a_start_but_does_not_prevent_
         let audited = |grace| {
             let audit = audit.clone();
             start(dir.path(), "", move |it| {
-                (it.audit, it.deletion_grace) = (Some(audit), Some(grace))
+                (it.audit, it.deletion_grace) = (Some(audit), Some(grace));
             })
         };
         audited(HOUR).await.stop().await;
