@@ -568,7 +568,7 @@ async fn a_slow_refusal_of_a_creation_is_no_outage() {
 async fn single_renewals_below_version_5_leave_room_for_other_commands() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(dir.path(), |settings| {
-        settings.finalize_after = Some(FinalizeAfter(None))
+        settings.finalize_after = Some(FinalizeAfter(None));
     })
     .await;
     let version = Version(4);
