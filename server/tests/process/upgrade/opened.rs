@@ -71,6 +71,8 @@ impl Running {
 /// What was noted down when the data were kept.
 pub struct Kept {
     pub shown: Value,
+    /// The basins and names of streams that were being deleted, and are not compared.
+    ignored: Vec<(String, String)>,
 }
 
 impl Kept {
@@ -78,7 +80,22 @@ impl Kept {
         let text = std::fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         Self {
             shown: serde_json::from_slice(&text).expect("JSON"),
+            ignored: Vec::new(),
         }
+    }
+
+    /// For a node that went on purging between the note and its kill.
+    fn without_deleting_streams(mut self) -> Self {
+        for (basin, shown) in self.shown.as_object_mut().expect("basins") {
+            let streams = shown["streams"].as_object_mut().expect("streams");
+            streams.retain(|name, stream| {
+                let is_deleting = stream["tail"].is_array();
+                self.ignored
+                    .extend(is_deleting.then(|| (basin.clone(), name.clone())));
+                !is_deleting
+            });
+        }
+        self
     }
 
     fn basins(&self) -> impl Iterator<Item = (&String, &Value)> {
@@ -99,7 +116,13 @@ impl Kept {
     }
 
     pub async fn assert_shown_by(&self, node: &str) {
-        let now = everything(node).await;
+        let mut now = everything(node).await;
+        for (basin, name) in &self.ignored {
+            now[basin]["streams"]
+                .as_object_mut()
+                .expect("streams")
+                .remove(name);
+        }
         assert_eq!(names(&now), names(&self.shown));
         assert_shows(&now, &self.stays(), "");
     }
@@ -285,7 +308,7 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
     for archive in archives {
         let dir = tempfile::tempdir().unwrap();
         releases::unpack(&archive, dir.path());
-        let kept = Kept::read(&archive.with_extension("").with_extension("json"));
+        let kept = Kept::read(&archive.with_extension("").with_extension("json")).without_deleting_streams();
         let durable = async |node: &Running| {
             if node.meta.version().unwrap().0 >= 4 {
                 let offset = std::fs::read_to_string(archive.with_extension("").with_extension("offset"));
