@@ -133,13 +133,15 @@ impl BackgroundTask for StorageUsage {
     }
 
     async fn run(&mut self, round: &Round) -> RoundResult {
-        let (begun, was_behind) = (Instant::now(), self.noted.is_some());
+        let was_behind = self.noted.is_some();
         let measured = self.measure().await;
-        self.next_round = Instant::now() + self.interval.max(begun.elapsed() * SHARE);
+        let worked = measured.as_ref().copied().unwrap_or_default();
+        self.next_round = Instant::now() + self.interval.max(worked * SHARE);
         if was_behind && self.noted.is_some() && self.meta.metrics().role == Role::Leader {
             round.postpone(self.meta.state().unnoted_streams(self.noted, STREAMS_MAX)?.len());
         }
-        Ok(measured?)
+        measured?;
+        Ok(())
     }
 }
 
@@ -159,12 +161,14 @@ impl StorageUsage {
         }
     }
 
-    async fn measure(&mut self) -> Result<(), MetaError> {
+    /// Returns the time that it took to read the sizes. A slow commit must not postpone the next round.
+    async fn measure(&mut self) -> Result<Duration, MetaError> {
+        let begun = Instant::now();
         if self.meta.metrics().role != Role::Leader || !self.meta.version()?.has(Feature::Usage) {
-            return Ok(());
+            return Ok(Duration::ZERO);
         }
         let Some(minute) = self.reports.settled_minute() else {
-            return Ok(());
+            return Ok(Duration::ZERO);
         };
         let (mut changed, basins) = match self.indexed_basins()? {
             Some(basins) => (self.page_of_round()?, basins),
@@ -189,6 +193,7 @@ impl StorageUsage {
                 changed.push((holder, bytes));
             }
         }
+        let worked = begun.elapsed();
         self.reports.note_stored(minute, changed);
         self.reports.send().await?;
         if let Some(minute) = self
@@ -199,7 +204,7 @@ impl StorageUsage {
             self.fold(used, minute).await?;
             self.fold_at = minute + FOLD_EVERY;
         }
-        Ok(())
+        Ok(worked)
     }
 
     /// `None` unless the index is complete. Read at one moment, because a rebuild clears the sums.
