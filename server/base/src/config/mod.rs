@@ -103,7 +103,7 @@ pub struct ConnectionLimits {
     /// HTTP/2 connections at a time that get the full stream window and frame size. Each can hold several MiB that no
     /// budget counts, in its read buffer and its socket.
     pub wide: usize,
-    /// HTTP/1 connections at a time that receive a request head of more than 8 KiB.
+    /// Connections at a time that receive a long request head: over 8 KiB in HTTP/1, or several frames in HTTP/2.
     pub long_heads: usize,
     /// The stream window of all other HTTP/2 connections, in bytes.
     pub narrow_window: u32,

@@ -1,7 +1,8 @@
-//! Limits how many HTTP/1 connections receive a long request head at a time.
+//! Limits how many connections receive a long request head at a time.
 //!
 //! hyper keeps a head in memory until it is complete, and no token or budget for requests applies before that. A connection
 //! therefore needs a slot to read more than [`SHORT_BYTES`] of one. Without a slot it waits, until its idle timeout at most.
+//! HTTP/2 uses the same slots: see [`split_head`](super::split_head).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,9 +10,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use millrace_server_base::memory::Account;
+use millrace_server_base::memory::{Account, Lease};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::time::sleep;
+use tokio::time::{Sleep, sleep};
 
 use super::peer::Peer;
 
@@ -19,6 +20,27 @@ use super::peer::Peer;
 const SHORT_BYTES: usize = 8 * 1024;
 /// How long a connection may keep a slot. Otherwise a few idle ones could block all long heads from their address.
 const SLOT_TIME: Duration = Duration::from_secs(5);
+
+/// The right to receive one long head. Dropping it gives it back.
+#[derive(Default)]
+pub(super) struct Slot {
+    lease: Option<Lease>,
+    /// Set once it is granted.
+    expiry: Option<Pin<Box<Sleep>>>,
+}
+
+impl Slot {
+    /// Ready while the slot is held. Fails, and wakes the task, when its time is over.
+    pub(super) fn poll_held(&mut self, cx: &mut Context<'_>, slots: &Account) -> Poll<io::Result<()>> {
+        ready!(self.lease.get_or_insert_with(|| slots.lease()).poll_grow(cx, 1));
+        let expiry = self.expiry.get_or_insert_with(|| Box::pin(sleep(SLOT_TIME)));
+        if expiry.as_mut().poll(cx).is_ready() {
+            self.lease = None;
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
 
 pub(super) struct HeadLimited<T> {
     io: T,
@@ -45,12 +67,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for HeadLimited<T> {
         };
         let mut head = peer.head.lock();
         if head.bytes >= SHORT_BYTES {
-            ready!(head.slot.get_or_insert_with(|| slots.lease()).poll_grow(cx, 1));
-            let expiry = head.expiry.get_or_insert_with(|| Box::pin(sleep(SLOT_TIME)));
-            if expiry.as_mut().poll(cx).is_ready() {
-                head.slot = None;
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
+            ready!(head.slot.poll_held(cx, slots))?;
         }
         let before = buf.filled().len();
         // A longer read could bring a long head behind a short one.

@@ -27,6 +27,7 @@ mod probe;
 mod reset;
 mod routes;
 mod sniff;
+mod split_head;
 mod stall;
 
 use std::io;
@@ -54,6 +55,7 @@ use self::places::Places;
 use self::reset::ResetOnCut;
 use self::routes::Routes;
 use self::sniff::Sniffed;
+use self::split_head::SplitHeadLimited;
 use self::stall::Impatient;
 use crate::http::Shortcut;
 
@@ -276,11 +278,14 @@ impl Connection {
             }
         };
         let sniffed = async {
-            let mut sniffed = sniff::sniff(io, self.idle_timeout).await?.map_http1(|io| {
-                let Some(slots) = &self.long_heads else { return io };
-                let slots = slots.of(Client::of(peer.addr.ip()));
-                Box::new(HeadLimited::new(io, peer.clone(), slots)) as BoxedIo
-            });
+            let mut sniffed = sniff::sniff(io, self.idle_timeout).await?;
+            if let Some(slots) = &self.long_heads {
+                let slots = || slots.of(Client::of(peer.addr.ip()));
+                sniffed = sniffed.map(
+                    |io| Box::new(HeadLimited::new(io, peer.clone(), slots())),
+                    |io| Box::new(SplitHeadLimited::new(io, slots())),
+                );
+            }
             if let (Sniffed::Http1(io), Some(_)) = (&mut sniffed, &self.tls) {
                 tokio::time::timeout(self.idle_timeout, io.upgrade_proxy_request()).await??;
             }

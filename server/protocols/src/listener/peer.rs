@@ -1,22 +1,21 @@
 //! What is known of one connection, for everything that serves it or may end it.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use http::Request;
 use millrace_api::error::ErrorCode;
-use millrace_server_base::memory::Lease;
 use millrace_server_service::access::ConnectionUser;
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::traffic::{Action, Code, Exchange, Protocol, Traffic};
 use parking_lot::Mutex;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::cut_log::CutLog;
+use super::long_head::Slot;
 use super::observe;
 use super::stall::Congestion;
 
@@ -41,9 +40,7 @@ pub(super) struct Peer {
 #[derive(Default)]
 pub(super) struct Head {
     pub(super) bytes: usize,
-    pub(super) slot: Option<Lease>,
-    /// Set once it has the slot.
-    pub(super) expiry: Option<Pin<Box<Sleep>>>,
+    pub(super) slot: Slot,
 }
 
 #[derive(Clone, Copy)]

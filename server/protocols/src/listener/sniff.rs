@@ -63,11 +63,12 @@ pub(super) struct Rewound<T> {
 }
 
 impl<T> Sniffed<T> {
-    /// Wraps the rest of an HTTP/1 connection.
-    pub(super) fn map_http1(self, wrap: impl FnOnce(T) -> T) -> Self {
+    /// Wraps the rest of the connection, with one function for each HTTP version.
+    pub(super) fn map(self, http1: impl FnOnce(T) -> T, http2: impl FnOnce(T) -> T) -> Self {
         match self {
-            Self::Http1(Rewound { head, io }) => Self::Http1(Rewound { head, io: wrap(io) }),
-            other => other,
+            Self::Http1(Rewound { head, io }) => Self::Http1(Rewound { head, io: http1(io) }),
+            Self::Http2(Rewound { head, io }) => Self::Http2(Rewound { head, io: http2(io) }),
+            Self::Closed => Self::Closed,
         }
     }
 }
