@@ -24,8 +24,9 @@ pub mod encoded;
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -37,8 +38,11 @@ use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_channel::handle::{ChannelHandle, Pending, ReadBounds};
 use millrace_server_channel::message::{ReadReply, Refusal};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
 
 use crate::operations::fan_out::encoded::EncodedReply;
+
+const ANSWER_KEPT: Duration = Duration::from_secs(1);
 
 type Waiting = BoxFuture<'static, Arc<EncodedReply>>;
 
@@ -64,6 +68,8 @@ struct Reads {
 pub enum Asked {
     Alone(Pending<ReadReply>),
     WithOthers(Shared<Waiting>),
+    /// See [`detach`](Self::detach).
+    Detached(oneshot::Receiver<Weak<Result<ReadReply, Refusal>>>),
 }
 
 impl Future for Asked {
@@ -75,15 +81,39 @@ impl Future for Asked {
                 Poll::Ready(ready!(pending.poll_unpin(cx)).unwrap_or(Err(Refusal::Stopped)))
             }
             Self::WithOthers(shared) => shared.poll_unpin(cx).map(|answered| answered.reply.clone()),
+            Self::Detached(receiver) => {
+                let kept = ready!(receiver.poll_unpin(cx)).ok().and_then(|it| it.upgrade());
+                Poll::Ready(kept.map_or(Err(Refusal::NotHere { applied: 0 }), |reply| (*reply).clone()))
+            }
         }
     }
 }
 
 impl Asked {
+    /// The same question for a session that may not be polled for a long time. Its answer is kept for [`ANSWER_KEPT`], and
+    /// then becomes a refusal after which the session asks again.
+    pub fn detach(self) -> Self {
+        if let Self::Detached(_) = self {
+            return self;
+        }
+        let (mut sender, receiver) = oneshot::channel();
+        tokio::spawn(async move {
+            let reply = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                reply = self => Arc::new(reply),
+            };
+            if sender.send(Arc::downgrade(&reply)).is_ok() {
+                tokio::time::sleep(ANSWER_KEPT).await;
+            }
+        });
+        Self::Detached(receiver)
+    }
+
     /// The shared reply; `None` for a session that asked alone.
     pub fn poll_answered(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<EncodedReply>>> {
         match self {
-            Self::Alone(_) => Poll::Ready(None),
+            Self::Alone(_) | Self::Detached(_) => Poll::Ready(None),
             Self::WithOthers(shared) => shared.poll_unpin(cx).map(Some),
         }
     }
@@ -212,6 +242,22 @@ mod tests {
             assert!(matches!(asked.await, Ok(ReadReply::AtTail { .. })));
         }
         assert!(fan_out.lock().by_place.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_detached_question_waits_for_a_slow_owner_but_keeps_no_answer_for_a_stalled_reader() {
+        let (channel, mut requests) = ChannelHandle::new(ChannelId(1));
+        for (stall, is_kept) in [(ANSWER_KEPT / 2, true), (ANSWER_KEPT * 2, false)] {
+            let asked = TailFanOut::default().wait(&channel, StreamId(1), 7).detach();
+            let question = read(requests.recv().await.expect("a request"));
+            tokio::time::sleep(ANSWER_KEPT * 60).await;
+            assert!(question.reply.send(at_tail()).is_ok());
+            tokio::time::sleep(stall).await;
+            match asked.await {
+                Ok(_) => assert!(is_kept),
+                Err(refusal) => assert!(!is_kept && refusal.is_elsewhere()),
+            }
+        }
     }
 
     #[tokio::test]

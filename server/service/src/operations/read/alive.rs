@@ -4,6 +4,7 @@
 //! what the stream's owner answers at that moment, to a reader that stands there. Whoever waits for anything else hears
 //! at most that the server lives.
 
+use std::mem;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -82,7 +83,13 @@ impl ReadSession {
         }
     }
 
+    /// The client may stop reading at this event, so the answers to open questions must not stay in memory for it.
     pub(super) fn keep_alive(&mut self) -> ReadEvent {
+        self.confirming = None;
+        self.source = match mem::replace(&mut self.source, Source::Unknown) {
+            Source::Asked(asked) => Source::Asked(asked.detach()),
+            other => other,
+        };
         self.schedule_heartbeat();
         ReadEvent::KeepAlive {
             now_ms: self.frontend.env.now_ms(),

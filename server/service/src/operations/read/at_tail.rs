@@ -10,6 +10,7 @@ use bytes::Bytes;
 use millrace_api::read::Seek;
 
 use super::{Extent, FirstRecord, Phase, ReadSession, Source};
+use crate::operations::fan_out::Asked;
 use crate::operations::fan_out::encoded::{Form, SharedBatch};
 use crate::operations::types::RecordBatch;
 
@@ -22,7 +23,7 @@ impl ReadSession {
             && self.read_limits().is_none()
             && self.phase == Phase::Following
             && self.frames.is_empty()
-            && !self.source.is_stored()
+            && !matches!(self.source, Source::Stored(_) | Source::Asked(Asked::Detached(_)))
             && self.search.is_none()
             && self.confirming.is_none()
             && !self.uses_memory()
