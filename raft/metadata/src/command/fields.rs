@@ -114,7 +114,7 @@ impl CreateWatch {
         let watch = &self.watch;
         needed_if(
             Feature::WatchTenants,
-            watch.creator.is_some() || watch.is_without_deletions || !watch.tokens.is_empty(),
+            watch.creator.is_some() || watch.is_without_deletions,
         )
     }
 }

@@ -4,7 +4,7 @@ use millrace_api::config::{RetentionPolicy, StreamConfig, TimestampingMode};
 use millrace_api::durable::{Offset, Tags};
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::json::{WatchSpec, WatchedStream};
-use millrace_api::name::{AccessTokenId, StreamName};
+use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
 
 use super::StreamRecord;
@@ -30,8 +30,6 @@ pub struct Watch {
     pub spec: WatchSpec,
     /// `None` if it was created below cluster version 6.
     pub creator: Option<Creator>,
-    /// The creator's token and its issuers, whose rates apply to the events.
-    pub tokens: Vec<AccessTokenId>,
     /// Without a creator: it counts toward the limit for tokens that see only part of the basin.
     pub is_scoped: bool,
     /// Starts at a random value, and changes whenever events may have been lost.

@@ -339,7 +339,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
             }
         }
         Command::CreateWatch(c) if version.has(Feature::Watches) => {
-            (c.watch.creator, c.watch.tokens) = (None, Vec::new());
+            c.watch.creator = None;
         }
         Command::CreateDurableStream(_)
         | Command::ForgetOutboxPages(_)

@@ -53,7 +53,6 @@ pub fn commands() -> BoxedStrategy<Command> {
             let mut c = create(id, &prefix);
             (c.create.basin, c.watch.is_scoped, c.watch.outbox_bytes) = (basin(0), is_scoped, outbox_bytes);
             c.watch.creator = creator;
-            c.watch.tokens.extend(creator.map(|_| "creator".parse().unwrap()));
             c.into()
         }),
         1 => forget().prop_map(Into::into),

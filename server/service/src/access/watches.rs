@@ -49,7 +49,6 @@ impl Access {
         Ok(Watch {
             spec,
             creator: Some(self.creator()),
-            tokens: caller.lineage().cloned().collect(),
             is_scoped: scope != Names::all(),
             ..Watch::default()
         })

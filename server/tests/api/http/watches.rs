@@ -349,7 +349,7 @@ async fn a_basin_at_its_storage_limit_stores_no_events_and_announces_the_loss_wh
 }
 
 #[tokio::test]
-async fn the_rates_of_a_token_slow_only_its_own_watches_and_shorten_its_pages() {
+async fn the_rates_of_a_token_delay_no_event_and_shorten_its_pages() {
     let limits = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(
         limits.path(),
@@ -359,19 +359,13 @@ async fn the_rates_of_a_token_slow_only_its_own_watches_and_shorten_its_pages() 
     let node = node(|settings| settings.limits = Some(limits.path().to_owned()));
     let api = operator_of(&node).await;
     let user = scoped(&api, "u-").await;
-    for (creator, name) in [(&user, "u-w"), (&api, "all")] {
-        create(creator, name, json!({"prefix": "u-s"})).await.expect(201);
-    }
-    // Its announcement takes the next 28 seconds of the rate.
-    event(&api, "u-w", json!({})).await;
-    let began = tokio::time::Instant::now();
+    create(&user, "u-w", json!({"prefix": "u-s"})).await.expect(201);
     for number in 0..3 {
         api.put(&format!("/streams/u-s{number}"), json!({}))
             .await
             .expect(201);
-        event(&api, "all", json!({"stream": format!("u-s{number}")})).await;
+        event(&api, "u-w", json!({"stream": format!("u-s{number}")})).await;
     }
-    assert!(position(&api, "u-w").await.1 == 1 || began.elapsed() > Duration::from_secs(15));
 
     for (after, next) in [("", json!("u-s1")), ("u-s1", Value::Null)] {
         let page = user

@@ -10,13 +10,12 @@ use millrace_metadata::record::watch::{Event, Watch};
 use millrace_server_base::error::ServiceError;
 
 use super::append::encode;
-use super::schedule::{Path, Rates};
+use super::schedule::Path;
 use crate::operations::{Frontend, read_error};
 
-/// A live watch, and the limits that apply to it now.
+/// A live watch, as of now.
 pub struct Target {
     pub basin: BasinName,
-    pub rates: Rates,
     /// It or its basin has reached its storage limit.
     pub is_full: bool,
 }
@@ -26,19 +25,15 @@ impl Target {
     pub fn of(frontend: &Frontend, record: &StreamRecord) -> Result<Option<Self>, ServiceError> {
         let basin = frontend.meta.state().basin_by_id(record.basin);
         let basin = basin.map_err(|error| read_error(&error.into()))?;
-        let Some((basin, watch)) = basin.zip(record.live_watch()) else {
+        let Some(basin) = basin.filter(|_| record.live_watch().is_some()) else {
             return Ok(None);
         };
         let room = match frontend.limits.on(std::iter::empty(), &basin.name, &record.name) {
             Some(limited) => limited.storage_room()?,
             None => None,
         };
-        let rates = frontend
-            .limits
-            .append_rates(&watch.tokens, &basin.name, &record.name);
         Ok(Some(Self {
             basin: basin.name,
-            rates: Rates(rates),
             is_full: room.is_some_and(|it| it.bytes == 0),
         }))
     }

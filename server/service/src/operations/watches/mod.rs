@@ -127,7 +127,6 @@ impl Frontend {
             watch: Watch {
                 epoch: self.env.random_u128() as u64,
                 creator: watch.creator.filter(|_| has_tenants),
-                tokens: if has_tenants { watch.tokens } else { Vec::new() },
                 ..watch
             },
             most,
@@ -191,14 +190,16 @@ impl Frontend {
         if !asked.starts_with(prefix) && !prefix.starts_with(&asked) {
             return Ok(response);
         }
+        let limited = limited.and_then(|it| Some((it, it.read_rate()?)));
+        let affordable = limited.map_or(usize::MAX, |(_, rate)| rate as usize / LISTED_BYTES + 1);
         let page = self.meta.state().list_stream_records(
             record.basin,
             prefix.max(&asked),
             &after,
-            page_limit(request.limit),
+            page_limit(request.limit).min(affordable),
         );
         let mut page = page.map_err(|error| read_error(&error.into()))?;
-        if let Some((limited, rate)) = limited.and_then(|it| Some((it, it.read_rate()?))) {
+        if let Some((limited, rate)) = limited {
             // A page takes at most a second's worth and one stream, so that the next page need not wait long.
             let (mut bytes, found) = (0, page.items.len());
             page.items.retain(|it| {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::append::encode;
 use super::job::{self, Target};
-use super::schedule::{Path, Rates, Schedule, Ticket, Wait};
+use super::schedule::{Path, Schedule, Ticket, Wait};
 use crate::operations::{Frontend, change_error, read_error};
 
 /// Events gather for this long between rounds, because an append costs much more than an event.
@@ -139,18 +139,13 @@ impl Publisher {
             let record = frontend.stream_record(id)?;
             let target = record.as_ref().map(|it| Target::of(&frontend, it)).transpose()?;
             let watch = record.and_then(|it| it.watch);
-            let Some((watch, target)) = watch.zip(target.flatten()).filter(|(_, it)| !it.is_full) else {
+            let Some(watch) = watch.filter(|_| target.flatten().is_some_and(|it| !it.is_full)) else {
                 queues.lock().discard(id, now);
                 continue;
             };
-            if let Some(pause) = self.schedule.rate_pause(shares, &target.rates, now) {
-                self.schedule.pause(id, Path::Prompt, now + pause);
-                continue;
-            }
-            let events = queues.lock().take(id, target.rates.job_bytes(room), now);
+            let events = queues.lock().take(id, room, now);
             let [events, _] = job::split_by_deletion(&frontend, events)?;
             let batches = encode(&watch, false, events.iter().map(|(_, event)| event));
-            self.schedule.charge(shares, &target.rates, size(&batches), now);
             let ticket = self.schedule.start((id, shares), Path::Prompt, size(&batches));
             let written = job::write_prompt(frontend.clone(), (id, *watch), events, batches);
             self.then(written.map(|result| Step::Written(ticket, result.map(|()| None))));
@@ -201,18 +196,12 @@ impl Publisher {
         let target = frontend.stream_record(id)?.map(|it| Target::of(&frontend, &it));
         let target = target.transpose()?.flatten();
         let is_full = target.as_ref().is_some_and(|it| it.is_full);
-        let rates = target.as_ref().filter(|_| !is_full);
-        let rates = rates.map_or_else(Rates::default, |it| it.rates.clone());
-        // At its storage limit, a watch drops its events for a new epoch, whose announcement waits. Consumers notice the
-        // epoch when they check their position. Below version 6, the events wait too.
-        let is_held = is_full && (outbox.bytes == 0 || !has_tenants(&frontend));
-        let pause = is_held.then_some(FULL_PAUSE);
-        if let Some(pause) = pause.or(self.schedule.rate_pause(shares, &rates, now)) {
-            self.schedule.pause(id, Path::Outbox, now + pause);
-            self.scan_by(now + pause);
+        if is_full && waits_for_room(outbox, has_tenants(&frontend)) {
+            self.schedule.pause(id, Path::Outbox, now + FULL_PAUSE);
+            self.scan_by(now + FULL_PAUSE);
             return Ok(());
         }
-        let page = frontend.meta.state().outbox_page(id, rates.job_bytes(room));
+        let page = frontend.meta.state().outbox_page(id, room);
         let Some(page) = page.map_err(|error| read_error(&error.into()))? else {
             return Ok(());
         };
@@ -225,7 +214,6 @@ impl Publisher {
                 frontend.watch_stats.overflowed(&target.basin, &record.name);
             }
         }
-        self.schedule.charge(shares, &rates, size(&batches), now);
         let mut ticket = self.schedule.start((id, shares), Path::Outbox, page.bytes);
         if !page.is_full {
             ticket.pause = if is_full { FULL_PAUSE } else { OUTBOX_PAUSE };
@@ -314,6 +302,13 @@ impl Publisher {
     }
 }
 
+/// Whether an outbox waits while its watch is at a storage limit. Its events are dropped for a new epoch, whose announcement
+/// waits. Consumers notice the epoch when they check their position. Below version 6 the events wait too, because no command
+/// could change the epoch.
+fn waits_for_room(outbox: &Outbox, can_drop: bool) -> bool {
+    outbox.bytes == 0 || !can_drop
+}
+
 fn has_tenants(frontend: &Frontend) -> bool {
     frontend
         .meta
@@ -323,4 +318,20 @@ fn has_tenants(frontend: &Frontend) -> bool {
 
 fn size(batches: &[AppendBatch]) -> usize {
     batches.iter().map(|it| it.input().len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_watch_drops_only_events_and_only_if_it_can_change_its_epoch() {
+        for (bytes, can_drop, waits) in [(24, true, false), (24, false, true), (0, true, true)] {
+            let outbox = Outbox {
+                bytes,
+                ..Outbox::default()
+            };
+            assert_eq!(waits_for_room(&outbox, can_drop), waits);
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Decides which watches may start a job, and how large it may be.
 //!
-//! Jobs share a memory budget and the limits on rates by tenant, so one whose watches are many, busy or stuck leaves room
-//! for the others.
+//! Jobs share a memory budget by tenant, so one whose watches are many, busy or stuck leaves room for the others. No rate
+//! limit paces them: a watch of many tenants' streams would fall behind by the changes of any one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,28 +14,12 @@ use tokio::time::Instant;
 /// The memory of a job without its events.
 const JOB_OVERHEAD_BYTES: usize = 2048;
 const JOB_BYTES_MAX: usize = 1 << 20;
-/// As for clients, a rate allows a burst of one second's worth.
-const BURST: Duration = Duration::from_secs(1);
-/// A watch may borrow this much more if its scope has written little, and as much again if its family has.
-const QUIET_CREDIT: Duration = Duration::from_secs(4);
-/// Bounds how long a raised rate takes to apply.
-const DEBT_MAX: Duration = Duration::from_secs(60);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
     Prompt,
     Outbox,
-}
-
-/// The `append-bytes` limits on a watch, each with a number that identifies it, in bytes per second. Events keep within
-/// them, but take nothing from the clients' rates.
-#[derive(Debug, Clone, Default)]
-pub struct Rates(pub Vec<(u64, u64)>);
-
-impl Rates {
-    pub fn job_bytes(&self, room: usize) -> usize {
-        self.0.iter().map(|(_, rate)| *rate).fold(room as u64, u64::min) as usize
-    }
 }
 
 /// Why a watch cannot start a job now.
@@ -56,23 +40,6 @@ pub struct Ticket {
     shares: Shares,
 }
 
-/// When each user of a rate has paid for its events. It is absent once that time has passed.
-#[derive(Default)]
-struct Debts(BTreeMap<u64, Instant>);
-
-impl Debts {
-    fn of(&self, user: u64, now: Instant) -> Duration {
-        self.0
-            .get(&user)
-            .map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
-    }
-
-    fn add(&mut self, user: u64, bytes: usize, rate: u64, now: Instant) {
-        let debt = self.of(user, now) + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
-        self.0.insert(user, now + debt.min(DEBT_MAX));
-    }
-}
-
 pub struct Schedule {
     /// By path, so that prompt events cannot make an outbox overflow.
     budgets: [FairBudget; 2],
@@ -80,9 +47,6 @@ pub struct Schedule {
     busy: [BTreeSet<StreamId>; 2],
     /// A pause holds nothing of a budget.
     paused: [BTreeMap<StreamId, Instant>; 2],
-    of_limits: Debts,
-    /// A share without a debt here has used less than half of its tightest rate.
-    of_shares: Debts,
     pruned_at: Option<Instant>,
 }
 
@@ -92,8 +56,6 @@ impl Schedule {
             budgets: [(); 2].map(|()| FairBudget::new(bytes_per_path)),
             busy: Default::default(),
             paused: Default::default(),
-            of_limits: Debts::default(),
-            of_shares: Debts::default(),
             pruned_at: None,
         }
     }
@@ -107,30 +69,6 @@ impl Schedule {
             Err(Wait::ForJob)
         } else {
             Ok((room - JOB_OVERHEAD_BYTES).min(JOB_BYTES_MAX))
-        }
-    }
-
-    /// How long the watch should pause before it asks again. `None` if its rates allow a job now.
-    pub fn rate_pause(&self, [family, _, scope]: Shares, rates: &Rates, now: Instant) -> Option<Duration> {
-        let quiet = [family, scope]
-            .into_iter()
-            .filter(|it| self.of_shares.of(*it, now).is_zero());
-        let credit = BURST + QUIET_CREDIT * quiet.count() as u32;
-        let debt = rates
-            .0
-            .iter()
-            .map(|(limit, _)| self.of_limits.of(*limit, now))
-            .max()?;
-        (debt > credit).then(|| (debt - credit).min(BURST))
-    }
-
-    pub fn charge(&mut self, [family, _, scope]: Shares, rates: &Rates, bytes: usize, now: Instant) {
-        for (limit, rate) in &rates.0 {
-            self.of_limits.add(*limit, bytes, *rate, now);
-        }
-        if let Some(rate) = rates.0.iter().map(|(_, rate)| *rate).min() {
-            self.of_shares.add(family, bytes, rate / 2, now);
-            self.of_shares.add(scope, bytes, rate / 2, now);
         }
     }
 
@@ -158,17 +96,14 @@ impl Schedule {
         self.paused[path as usize].insert(watch, until);
     }
 
-    /// Forgets the pauses and debts that are over, at most once a second.
+    /// Forgets the pauses that are over, at most once a second.
     pub fn prune(&mut self, now: Instant) {
-        if self.pruned_at.is_some_and(|at| now < at + BURST) {
+        if self.pruned_at.is_some_and(|at| now < at + PRUNE_INTERVAL) {
             return;
         }
         self.pruned_at = Some(now);
         for paused in &mut self.paused {
             paused.retain(|_, until| *until > now);
-        }
-        for debts in [&mut self.of_limits, &mut self.of_shares] {
-            debts.0.retain(|_, at| *at > now);
         }
     }
 }
@@ -178,6 +113,7 @@ mod tests {
     use super::*;
 
     const BUDGET: usize = 16 << 20;
+    const PAUSE: Duration = Duration::from_secs(60);
 
     /// Starts jobs of up to `wanted` bytes for new watches until one has to wait.
     fn fill(schedule: &mut Schedule, shares: impl Fn(u64) -> Shares, wanted: usize) -> Vec<Ticket> {
@@ -217,7 +153,7 @@ mod tests {
                 for ticket in tickets {
                     schedule.finish(
                         &Ticket {
-                            pause: DEBT_MAX,
+                            pause: PAUSE,
                             ..ticket
                         },
                         now,
@@ -225,31 +161,9 @@ mod tests {
                 }
                 schedule.prune(now);
                 let paused = schedule.room(StreamId(0), shares(0), Path::Prompt, now);
-                assert_eq!(paused, Err(Wait::Until(now + DEBT_MAX)));
+                assert_eq!(paused, Err(Wait::Until(now + PAUSE)));
                 assert_eq!(fill(&mut schedule, shares, wanted).len(), count);
             }
-        }
-    }
-
-    #[test]
-    fn busy_tenants_keep_to_a_shared_rate_and_never_make_a_quiet_one_wait() {
-        let rates = Rates(vec![(1, 1000), (2, 5000)]);
-        let one_scope: fn(u64) -> Shares = |_| [1, 2, 3];
-        let many_scopes: fn(u64) -> Shares = |number| [1, 2, 100 + number];
-        for (busy, quiet) in [(one_scope, [1, 2, 4]), (many_scopes, [5, 2, 4])] {
-            let (mut schedule, start, mut jobs) = (Schedule::new(BUDGET), Instant::now(), 0);
-            for tenth in 0..1000 {
-                let now = start + Duration::from_millis(100 * tenth);
-                schedule.prune(now);
-                while schedule.rate_pause(busy(jobs), &rates, now).is_none() {
-                    schedule.charge(busy(jobs), &rates, rates.job_bytes(BUDGET), now);
-                    jobs += 1;
-                }
-                assert_eq!(schedule.rate_pause(quiet, &rates, now), None);
-                assert_eq!(schedule.rate_pause(busy(0), &Rates(vec![(3, 1)]), now), None);
-                schedule.charge(quiet, &rates, 10, now);
-            }
-            assert!((90..=96).contains(&jobs), "{jobs}");
         }
     }
 }

@@ -57,7 +57,7 @@ impl WatchStats {
         totals.gauge_if_known("watch_outbox_bytes", help, |meta| {
             Some(meta.state().watch_totals().ok()?.outbox_bytes)
         });
-        let help = "Times that an outbox in the cluster has dropped events and changed its watch's epoch";
+        let help = "Times that an outbox in the cluster has overflowed and changed its watch's epoch";
         totals.counters("watch_overflows", help, |meta| {
             Vec::from_iter(meta.state().watch_totals().map(|it| (Vec::new(), it.overflows)))
         });
