@@ -117,6 +117,11 @@ impl ServiceError {
         }
     }
 
+    /// Whether the same request would fail again: it is invalid, or does not fit the state of its stream.
+    pub fn is_callers_fault(&self) -> bool {
+        self.status() < 500 && !self.code().is_some_and(|code| code.retryable())
+    }
+
     /// HTTP status of the answer.
     pub fn status(&self) -> u16 {
         match self {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::meter::{Each, Exceeded};
 use super::named::Named;
+use super::rules::{Kind, Limit};
 use super::{LimitKey, Shared, StorageClaim, StorageRoom};
 use crate::error::ServiceError;
 
@@ -28,6 +29,7 @@ pub struct Limited(Arc<Inner>);
 
 struct Inner {
     limits: Arc<Shared>,
+    /// If any of them is a token, the first is the caller's.
     names: Vec<Arc<Named>>,
     basin: BasinName,
     stream: StreamName,
@@ -40,10 +42,13 @@ pub struct LimitedSession(Limited);
 
 /// What an append has taken of the rates. It is given back if the append is certainly not applied: when this is dropped
 /// before [`Self::sent`], or after a rejection of this append or of an earlier one in its session.
+///
+/// An append that fails by the caller's fault counts against the calling token's [failures](Named::failures) instead.
 pub struct Charge {
     limited: Limited,
     amounts: Each<u64>,
     sent: bool,
+    is_callers_fault: bool,
 }
 
 impl Charge {
@@ -54,10 +59,16 @@ impl Charge {
     }
 
     /// The append has ended like this.
-    pub fn settle<T>(self, outcome: &Result<T, ServiceError>) {
-        if outcome.as_ref().is_err_and(|error| !error.may_have_happened()) {
+    pub fn settle<T>(mut self, outcome: &Result<T, ServiceError>) {
+        if let Some(error) = outcome.as_ref().err().filter(|error| !error.may_have_happened()) {
             self.limited.0.rejected.store(true, Relaxed);
+            self.is_callers_fault = error.is_callers_fault();
         }
+    }
+
+    /// The append is certainly not applied, by the caller's fault.
+    pub fn reject(mut self) {
+        (self.sent, self.is_callers_fault) = (false, true);
     }
 
     /// The append is certainly not applied.
@@ -72,6 +83,9 @@ impl Drop for Charge {
             self.limited
                 .names()
                 .for_each(|it| it.meter.give_back(&self.amounts));
+            if self.is_callers_fault {
+                self.limited.charge_failure(&self.amounts);
+            }
         }
     }
 }
@@ -115,6 +129,30 @@ impl Limited {
         self.check_storage(batch)?;
         let recheck = batch.conditions().map_or(Duration::MAX, |_| PRODUCER_RECHECK);
         self.retry(patience, recheck, || self.charge(batch)).await
+    }
+
+    /// Charges the calling token for an append of so many bytes that could not be decoded.
+    pub fn charge_malformed(&self, bytes: usize) {
+        self.charge_failure(&[bytes as u64, 1, 0]);
+    }
+
+    fn charge_failure(&self, amounts: &Each<u64>) {
+        let Some(caller) = self.caller() else { return };
+        let tokens = || self.names().filter(|it| it.name.kind() == Kind::Token);
+        caller.failures.change(Limit {
+            append_bytes: tokens().filter_map(|it| it.meter.limit().append_bytes).min(),
+            append_batches: tokens().filter_map(|it| it.meter.limit().append_batches).min(),
+            ..Limit::default()
+        });
+        caller.failures.take(amounts, Instant::now());
+    }
+
+    /// The calling token, if it or one of its issuers has limits.
+    fn caller(&self) -> Option<&Arc<Named>> {
+        let first = self.names().next();
+        first
+            .filter(|it| it.name.kind() == Kind::Token)
+            .and(self.0.names.first())
     }
 
     /// Refuses an append of about `bytes` if too much was appended before. Takes nothing.
@@ -220,6 +258,7 @@ impl Limited {
     fn ask(&self, amounts: &Each<u64>) -> Result<(), Exceeded> {
         let now = Instant::now();
         let exceeded = self.names().filter_map(|it| it.meter.ask(amounts, now).err());
+        let exceeded = exceeded.chain(self.caller().and_then(|it| it.ask_failures(amounts, now).err()));
         exceeded.max_by_key(|exceeded| exceeded.after).map_or(Ok(()), Err)
     }
 
@@ -242,6 +281,7 @@ impl Limited {
             limited: self.clone(),
             amounts,
             sent: false,
+            is_callers_fault: false,
         })
     }
 
@@ -282,6 +322,11 @@ impl LimitedSession {
             Err(exceeded) if exceeded.after > patience => Err(self.0.too_much(exceeded)),
             Err(exceeded) => Ok(Some(exceeded.after)),
         }
+    }
+
+    /// See [`Limited::charge_malformed`].
+    pub fn charge_malformed(&self, bytes: usize) {
+        self.0.charge_malformed(bytes);
     }
 
     /// How long to wait before the next batch, if too much was read.

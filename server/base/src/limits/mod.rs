@@ -212,8 +212,7 @@ impl Limits {
         stream: &StreamName,
     ) -> Option<Limited> {
         let shared = self.in_use()?;
-        let names = Name::all(tokens, basin, stream).into_iter();
-        let names: Vec<_> = names.filter_map(|name| shared.limited(name)).collect();
+        let names = shared.limited_with_caller(Name::all(tokens, basin, stream));
         (!names.is_empty()).then(|| Limited::new(shared.clone(), names, basin, stream))
     }
 
@@ -225,10 +224,15 @@ impl Limits {
         let Some(shared) = self.in_use() else {
             return Ok(());
         };
-        Name::of_tokens(tokens)
-            .into_iter()
-            .filter_map(|name| shared.limited(name))
-            .try_for_each(|named| named.meter.ask(&[1, 1, 0], Instant::now()))
+        let (names, now) = (
+            shared.limited_with_caller(Name::of_tokens(tokens)),
+            Instant::now(),
+        );
+        let caller = names
+            .first()
+            .map_or(Ok(()), |it| it.ask_failures(&[1, 1, 0], now));
+        caller
+            .and_then(|()| names.iter().try_for_each(|it| it.meter.ask(&[1, 1, 0], now)))
             .map_err(|exceeded| shared.too_much(exceeded))
     }
 
@@ -265,26 +269,6 @@ impl Limits {
     /// How many streams the basin may have.
     pub fn streams_max(&self, basin: &BasinName) -> Option<u64> {
         self.0.as_ref()?.rules.lock().of(Kind::Basin, basin).streams
-    }
-
-    /// The `append-bytes` limits on what these tokens write into a stream, each with the number of its name.
-    pub fn append_rates(
-        &self,
-        tokens: &[AccessTokenId],
-        basin: &BasinName,
-        stream: &StreamName,
-    ) -> Vec<(u64, u64)> {
-        let Some(shared) = self.in_use() else {
-            return Vec::new();
-        };
-        let rate = |name: Name| {
-            let named = shared.limited(name)?;
-            Some((named.number, named.meter.limit().append_bytes?.0))
-        };
-        Name::all(tokens.iter(), basin, stream)
-            .into_iter()
-            .filter_map(rate)
-            .collect()
     }
 
     /// What this node's clients ask for, by the numbers of the names.
@@ -368,6 +352,19 @@ impl Shared {
         (limit != Limit::default()).then(|| self.named(name))
     }
 
+    /// The names with limits. If one is a token, the calling token comes first, even if it has none.
+    fn limited_with_caller(&self, names: Vec<Name>) -> Vec<Arc<Named>> {
+        let caller = names.first().cloned();
+        let mut limited: Vec<_> = names.into_iter().filter_map(|name| self.limited(name)).collect();
+        if let Some((caller, first)) = caller.zip(limited.first())
+            && first.name.kind() == Kind::Token
+            && first.name != caller
+        {
+            limited.insert(0, self.named(caller));
+        }
+        limited
+    }
+
     fn named(&self, name: Name) -> Arc<Named> {
         let mut names = self.names.lock();
         let named = names.entry(name).or_insert_with_key(|name| {
@@ -411,7 +408,8 @@ impl Shared {
 
     fn forget_idle(&self) {
         let now = Instant::now();
-        let in_use = |named: &Arc<Named>| Arc::strong_count(named) > 1 || !named.meter.is_idle(now);
+        let is_idle = |named: &Named| named.meter.is_idle(now) && named.failures.is_idle(now);
+        let in_use = |named: &Arc<Named>| Arc::strong_count(named) > 1 || !is_idle(named);
         self.names.lock().retain(|_, named| in_use(named));
     }
 }

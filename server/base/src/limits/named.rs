@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::meter::Meter;
+use super::meter::{Each, Exceeded, Meter};
 use super::rules::{Kind, Limit, ROOT, Rules};
 
 /// How long a number that is read off the metadata is believed.
@@ -96,6 +96,9 @@ pub(super) struct Named {
     /// See [`Name::number`].
     pub number: u64,
     pub meter: Meter,
+    /// The failed appends of this very token on this node, under the tightest rates of it and its issuers. No other name
+    /// pays for them, or a writer that was fenced out could use up the rate of its successor, and a tenant its issuer's.
+    pub failures: Meter,
     pub sessions: AtomicU64,
     pub stored: Mutex<Option<ReadOff>>,
     pub claims: Mutex<Claims>,
@@ -111,6 +114,7 @@ impl Named {
         let named = Self {
             number: name.number(),
             meter: Meter::new(name.kind(), Limit::default(), Instant::now()),
+            failures: Meter::new(name.kind(), Limit::default(), Instant::now()),
             name,
             sessions: AtomicU64::new(0),
             stored: Mutex::default(),
@@ -127,8 +131,18 @@ impl Named {
     pub fn follow(&self, rules: &Rules) {
         let limit = self.name.limit(rules);
         self.meter.change(limit);
+        // The next failure sets the new rates.
+        self.failures.change(Limit::default());
         self.is_limited.store(limit != Limit::default(), Relaxed);
         self.limits_reads.store(limit.read_bytes.is_some(), Relaxed);
+    }
+
+    /// Refuses an append while the token's failed appends are not paid for.
+    pub fn ask_failures(&self, amounts: &Each<u64>, now: Instant) -> Result<(), Exceeded> {
+        self.failures.ask(amounts, now).map_err(|mut exceeded| {
+            exceeded.why += ", and has sent too many malformed or rejected appends";
+            exceeded
+        })
     }
 
     pub fn is_limited(&self) -> bool {

@@ -198,3 +198,30 @@ async fn concurrent_claims_share_the_room_of_each_storage_limit() {
     let mut later = fixture.request().claim_storage().unwrap();
     assert!(later.grow(61).is_err() && later.grow(60).is_ok());
 }
+
+#[tokio::test]
+async fn only_the_calling_token_pays_for_an_append_that_fails_by_its_fault() {
+    let fixture = Fixture::with("[tokens.tenant]\nappend-bytes = 1\n[streams.'*']\nappend-bytes = 1").await;
+    let by = |token| {
+        fixture
+            .limits
+            .on(ids(&[token, "tenant"]).iter(), &fixture.basin, &fixture.stream)
+            .unwrap()
+    };
+    let charge = |token| by(token).append(&data()).unwrap().sent();
+    charge("fenced").settle(&REJECTED);
+    charge("stale").reject();
+    by("garbled").charge_malformed(8);
+    charge("unlucky").settle::<()>(&Err(ServiceError::draining()));
+    for (token, may_go_on) in [
+        ("fenced", false),
+        ("stale", false),
+        ("garbled", false),
+        ("unlucky", true),
+        ("tenant", true),
+    ] {
+        assert_eq!(by(token).may_append(1).is_ok(), may_go_on, "{token}");
+        let early = fixture.limits.may_append(ids(&[token, "tenant"]).iter());
+        assert_eq!(early.is_ok(), may_go_on, "{token}");
+    }
+}

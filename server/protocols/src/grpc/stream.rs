@@ -57,7 +57,11 @@ async fn append(mut request: Request) -> Reply {
     let request: AppendRequest = Incoming::new(request, GRPC_APPEND_LEN_MAX)?.only().await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
     // The message counts for as long as a part of it lives.
-    let batch = decode(request.input.clone())?;
+    let batch = decode(request.input.clone()).inspect_err(|_| {
+        if let Some(gate) = access.append_gate(&basin, &stream) {
+            gate.charge_malformed(request.input.len());
+        }
+    })?;
     let ack = Some((&access.append(&basin, &stream, batch).await?).into());
     Ok(reply::message(&AppendResponse { ack }))
 }

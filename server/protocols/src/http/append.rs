@@ -46,7 +46,9 @@ pub(super) async fn records(
         }
         ContentType::Protobuf => {
             let received = body::receive(&budget, &parts.headers, body, Kind::Protobuf).await?;
-            (AppendBatch::decode(received.bytes)?, received.lease)
+            let len = received.bytes.len();
+            let batch = AppendBatch::decode(received.bytes).inspect_err(|_| budget.charge_malformed(len))?;
+            (batch, received.lease)
         }
         _ => {
             let format = headers::format(&parts.headers)?;

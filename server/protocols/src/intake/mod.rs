@@ -51,6 +51,13 @@ impl BodyBudget {
         Self { gate, ..self }
     }
 
+    /// Charges a body of records with this length that could not be decoded.
+    pub fn charge_malformed(&self, bytes: usize) {
+        if let Some(gate) = &self.gate {
+            gate.charge_malformed(bytes);
+        }
+    }
+
     /// From now on, the request's unread input counts for the client too.
     pub fn new(memory: &Memory, client: Client, request: &Extensions) -> Self {
         let inflow = request.get::<Inflow>().cloned();

@@ -136,13 +136,15 @@ pub(crate) async fn receive(
         }
         None => (None, Duration::ZERO),
     };
-    let bytes = match full {
-        Some(full) => coding
-            .decode(received, kind, COMMANDS_BYTES_MAX)?
-            .ok_or_else(|| full.refuse_append())?,
-        None => coding
-            .decode(received, kind, max)?
-            .ok_or_else(|| kind.too_large())?,
+    let (len, decoded_max) = (received.len(), full.as_ref().map_or(max, |_| COMMANDS_BYTES_MAX));
+    let decoded = coding.decode(received, kind, decoded_max);
+    let bytes = match (decoded.inspect_err(|_| budget.charge_malformed(len))?, full) {
+        (Some(bytes), _) => bytes,
+        (None, Some(full)) => return Err(full.refuse_append().into()),
+        (None, None) => {
+            budget.charge_malformed(max);
+            return Err(kind.too_large());
+        }
     };
     lease.shrink(kind.memory(&bytes));
     Ok(Received { bytes, lease, waited })
@@ -268,7 +270,7 @@ pub(crate) async fn json_append(
 ) -> Result<(AppendBatch, Lease), Failure> {
     expect_json(headers)?;
     let Received { bytes, mut lease, .. } = receive(budget, headers, body, Kind::JsonAppend).await?;
-    let batch = json::parse_append(&bytes, format)?;
+    let batch = json::parse_append(&bytes, format).inspect_err(|_| budget.charge_malformed(bytes.len()))?;
     lease.shrink(batch.input().len());
     Ok((batch, lease))
 }

@@ -32,6 +32,11 @@ impl AppendGate {
         }
         Ok(self.limited.storage_room()?.filter(|room| room.bytes == 0))
     }
+
+    /// See [`Limited::charge_malformed`].
+    pub fn charge_malformed(&self, bytes: usize) {
+        self.limited.charge_malformed(bytes);
+    }
 }
 
 impl Access {

@@ -103,7 +103,7 @@ async fn take_inputs<P: Protocol>(
         return;
     }
     while let Ok(room) = owed.room().await {
-        let submitted = match next_input(&mut ended, protocol).await {
+        let submitted = match next_input(&mut ended, session, protocol).await {
             Ok(None) => return,
             // Boxed, so that the many sessions that wait for an input have no room for it.
             Ok(Some(first)) => Box::pin(submit_received(
@@ -147,7 +147,10 @@ async fn submit_received<P: Protocol>(
                 inputs.push(input);
             }
             Ok(None) => break,
-            Err(failure) => decoded = Err(failure),
+            Err(failure) => {
+                session.charge_malformed();
+                decoded = Err(failure);
+            }
         }
     }
     loop {
@@ -168,12 +171,13 @@ async fn submit_received<P: Protocol>(
 /// The next input, or the failure that ends the session, which may come from outside.
 async fn next_input<P: Protocol>(
     ended: impl Future<Output = ServiceError>,
+    session: &AppendSession,
     protocol: &mut P,
 ) -> Result<Option<SessionInput>, P::Failure> {
     tokio::select! {
         biased;
         why = ended => Err(why.into()),
-        input = protocol.next() => input,
+        input = protocol.next() => input.inspect_err(|_| session.charge_malformed()),
     }
 }
 

@@ -7,6 +7,8 @@ use millrace_server_node::config::FinalizeAfter;
 use reqwest::Method;
 use serde_json::json;
 
+use crate::http::access_tokens::{self, operator_of, user};
+use crate::http::durable::{JSON, send};
 use crate::http::limits::node;
 use crate::http::support::{Api, Reply, Session, TestNode, input, unique};
 
@@ -47,7 +49,7 @@ async fn reads_that_wait_use_no_rate() {
 }
 
 #[tokio::test]
-async fn rejected_appends_use_no_rate() {
+async fn rejected_appends_use_no_rate_of_their_basin() {
     let (node, _file) = node("[basins.'*']\nappend-bytes = '1KiB'");
     let api = Api::on(&node).await;
     let path = api.stream().await;
@@ -90,6 +92,45 @@ async fn a_reload_limits_open_sessions_and_a_broken_file_is_a_condition() {
         api.try_append_session(&path, None).await.is_err(),
         "the previous limits hold"
     );
+}
+
+#[tokio::test]
+async fn malformed_and_rejected_appends_use_the_rate_of_their_token() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "[tokens.root]\n[tokens.'*']\nappend-bytes = 1").unwrap();
+    let node = access_tokens::node(|settings| settings.limits = Some(file.path().to_owned()));
+    let operator = operator_of(&node).await;
+    send(&operator, "PUT s", &[JSON], "").await.expect(201);
+    send(&operator, "POST s", &[JSON, ("stream-seq", "b")], "1")
+        .await
+        .expect(204);
+    // Each takes a minute to pay for.
+    let (path, number, garbage) = ("/streams/s/records", "1".repeat(100), "[".repeat(100));
+    let mismatched = json!({"records": [{"body": number}], "match_seq_num": 7}).to_string();
+    for (is_durable, headers, body, status) in [
+        (false, &[JSON][..], &mismatched, 412),
+        (false, &[JSON], &garbage, 400),
+        (false, &[("content-type", "application/protobuf")], &garbage, 400),
+        (false, &[JSON, ("content-encoding", "gzip")], &garbage, 400),
+        (true, &[JSON], &garbage, 400),
+        (true, &[JSON, ("stream-seq", "a")], &number, 409),
+    ] {
+        let api = user(&operator, &["append"], json!({})).await;
+        for status in [status, 429] {
+            let reply = if is_durable {
+                send(&api, "POST s", headers, body).await
+            } else {
+                let request = api.request(Method::POST, path).body(body.clone());
+                Reply::of(
+                    headers
+                        .iter()
+                        .fold(request, |it, (name, value)| it.header(*name, *value)),
+                )
+                .await
+            };
+            reply.expect(status);
+        }
+    }
 }
 
 #[tokio::test]

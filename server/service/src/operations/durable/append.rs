@@ -71,7 +71,7 @@ impl Frontend {
             conditions,
             waited,
         } = post;
-        let has_body = !body.is_empty();
+        let (has_body, len) = (!body.is_empty(), body.len());
         let content_type = content_type.filter(|_| has_body);
         let batch = match &content_type {
             None if has_body => return Err(bad("a request with a body needs a Content-Type")),
@@ -88,6 +88,9 @@ impl Frontend {
             Ok(_) => bad("an empty JSON array has no message to append"),
             Err(invalid) => invalid.into(),
         };
+        if let Some(limited) = limited {
+            limited.charge_malformed(len);
+        }
         self.refuse_by_state(lookup, target).await?.ok_or(invalid)
     }
 
@@ -173,8 +176,10 @@ impl Frontend {
         let result = delivery.run().await;
         if result.as_ref().is_ok_and(|it| it.declined.is_none()) {
             ctx.exchange.appended(metered_bytes);
+        } else if is_callers_fault(&result) {
+            delivery.release_charge(Charge::reject);
         } else {
-            delivery.refund();
+            delivery.release_charge(Charge::refund);
         }
         if let Some(span) = delivery.span {
             span.answered(match &result {
@@ -183,6 +188,18 @@ impl Frontend {
             });
         }
         result
+    }
+}
+
+/// Gaps and duplicates are not: a correct producer causes them by sending several requests at once, and by retrying.
+fn is_callers_fault(result: &Result<Appended, DurableError>) -> bool {
+    match result {
+        Ok(appended) => !matches!(
+            appended.declined,
+            None | Some(Reason::Gap(_) | Reason::Duplicate(_))
+        ),
+        Err(DurableError::Service(error)) => error.is_callers_fault(),
+        Err(_) => true,
     }
 }
 
@@ -208,9 +225,10 @@ struct Delivery<'a> {
 }
 
 impl<'a> Delivery<'a> {
-    fn refund(&mut self) {
+    /// An append that may be stored keeps its charge.
+    fn release_charge(&mut self, release: fn(Charge)) {
         if let Some(charge) = self.charge.take_if(|_| !self.is_in_doubt) {
-            charge.refund();
+            release(charge);
         }
     }
 
@@ -339,7 +357,7 @@ impl<'a> Delivery<'a> {
             Ok(ack) => (ack.end.seq_num - u64::from(closes), closes, None),
             Err(Refusal::Declined(it)) if it.reason == Reason::AwaitsEarlier => {
                 // The earlier requests may be waiting for this rate.
-                self.refund();
+                self.release_charge(Charge::refund);
                 sleep(ADOPTION_PAUSE).await;
                 return Err(ServiceError::new(ErrorCode::HotServer, it.reason.to_string()).into());
             }
@@ -355,7 +373,7 @@ impl<'a> Delivery<'a> {
             Err(Refusal::Declined(it)) => {
                 if it.reason == Reason::Gap(0) {
                     // On a recreated stream, the npm client repeats this request without a pause of its own.
-                    self.refund();
+                    self.release_charge(Charge::refund);
                     sleep(RESEND_PAUSE).await;
                 }
                 (it.end, it.is_closed, Some(it.reason))

@@ -208,6 +208,13 @@ impl AppendSession {
             .map_or(Ok(None), |it| it.append_delay(patience))
     }
 
+    /// Charges an input that could not be decoded as an empty append.
+    pub(crate) fn charge_malformed(&self) {
+        if let Some(limited) = &self.limited {
+            limited.charge_malformed(0);
+        }
+    }
+
     /// Waits until the limits allow for the batch, the node stops, or the caller's token is not valid any more.
     async fn wait_for_limits(
         &self,
