@@ -134,14 +134,13 @@ impl BackgroundTask for StorageUsage {
 
     async fn run(&mut self, round: &Round) -> RoundResult {
         let was_behind = self.noted.is_some();
-        let measured = self.measure().await;
-        let worked = measured.as_ref().copied().unwrap_or_default();
+        let mut worked = Duration::ZERO;
+        let measured = self.measure(&mut worked).await;
         self.next_round = Instant::now() + self.interval.max(worked * SHARE);
         if was_behind && self.noted.is_some() && self.meta.metrics().role == Role::Leader {
             round.postpone(self.meta.state().unnoted_streams(self.noted, STREAMS_MAX)?.len());
         }
-        measured?;
-        Ok(())
+        Ok(measured?)
     }
 }
 
@@ -161,14 +160,14 @@ impl StorageUsage {
         }
     }
 
-    /// Returns the time that it took to read the sizes. A slow commit must not postpone the next round.
-    async fn measure(&mut self) -> Result<Duration, MetaError> {
+    /// Sets `worked` to the time that it took to read the sizes. A slow commit must not postpone the next round.
+    async fn measure(&mut self, worked: &mut Duration) -> Result<(), MetaError> {
         let begun = Instant::now();
         if self.meta.metrics().role != Role::Leader || !self.meta.version()?.has(Feature::Usage) {
-            return Ok(Duration::ZERO);
+            return Ok(());
         }
         let Some(minute) = self.reports.settled_minute() else {
-            return Ok(Duration::ZERO);
+            return Ok(());
         };
         let (mut changed, basins) = match self.indexed_basins()? {
             Some(basins) => (self.page_of_round()?, basins),
@@ -193,7 +192,7 @@ impl StorageUsage {
                 changed.push((holder, bytes));
             }
         }
-        let worked = begun.elapsed();
+        *worked = begun.elapsed();
         self.reports.note_stored(minute, changed);
         self.reports.send().await?;
         if let Some(minute) = self
@@ -204,7 +203,7 @@ impl StorageUsage {
             self.fold(used, minute).await?;
             self.fold_at = minute + FOLD_EVERY;
         }
-        Ok(worked)
+        Ok(())
     }
 
     /// `None` unless the index is complete. Read at one moment, because a rebuild clears the sums.
@@ -329,7 +328,7 @@ mod tests {
 
     /// One round, and all the time that the further streams need.
     async fn note_all(usage: &mut StorageUsage) {
-        usage.measure().await.unwrap();
+        usage.measure(&mut Duration::default()).await.unwrap();
         let until = Instant::now() + Duration::from_secs(3600);
         usage.note_further_streams(until).await.unwrap();
         usage.reports.send().await.unwrap();

@@ -74,10 +74,11 @@ impl Reports {
         minute_of(self.clock.records_ms())
     }
 
-    /// The minute by which storage is noted: no leap of a clock brings it forward. `None` until this
-    /// node was told the time.
+    /// The minute by which storage is noted: no leap of a clock brings it forward. `None` until this node was told the time,
+    /// and while a long stop is doubted, because a reading from the future would hide all true ones.
     pub fn settled_minute(&self) -> Option<u32> {
-        self.clock.earlier_ms().map(minute_of)
+        let minute = self.clock.earlier_ms().map(minute_of)?;
+        self.folding_minute().filter(|folding| *folding >= minute)
     }
 
     /// The minute by which old usage is folded and deleted. It is earlier while a long stop is doubted.

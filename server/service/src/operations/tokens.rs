@@ -32,8 +32,7 @@ impl Frontend {
         {
             return Err(ServiceError::invalid("expires_at must be in the future"));
         }
-        // The commands below delete expired tokens, which takes a time that every trusted clock has passed.
-        let now_ms = self.clock.time_for_age(0).unwrap_or(0);
+        let now_ms = self.time_to_forget_tokens(&token.id)?;
         let (issuers, quotas) = self.token_quotas(token.issuers, now_ms).await?;
         let secret = match &token.expires_at {
             Some(expiry) => Secret::expiring(&self.env, expiry.ms()),
@@ -60,6 +59,23 @@ impl Frontend {
         issued.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::IssueAccessToken);
         Ok(secret)
+    }
+
+    /// Issuing deletes the tokens that have expired by this time, which every trusted clock has passed. While a standalone
+    /// node doubts its clock, it is only as late as the reuse of `id` requires.
+    fn time_to_forget_tokens(&self, id: &AccessTokenId) -> Result<u64, ServiceError> {
+        let holder = self.meta.state().at_once(|state| state.access_token(id));
+        let holder = holder.map_err(|error| read_error(&error.into()))?;
+        let now_ms = self.clock.time_for_age(0).unwrap_or(0);
+        let freed_ms = holder
+            .and_then(|it| Some(it.expires_at?.ms()))
+            .filter(|ms| *ms <= now_ms);
+        Ok(self
+            .clock
+            .time_for_deadline(0)
+            .max(freed_ms)
+            .unwrap_or(0)
+            .min(now_ms))
     }
 
     /// Valid tokens in byte order of their ids, as the caller sees them. The others leave no trace. Only IDs among `names` are

@@ -6,7 +6,7 @@ use millrace_api::access::{Expiry, Scope};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::AccessTokenId;
 use millrace_metadata::command::IssueToken;
-use millrace_metadata::query::AccessTokenRecord;
+use millrace_metadata::query::{AccessTokenRecord, Holder};
 use millrace_server_node::config::AuthMode;
 use millrace_server_service::auth::{NewToken, Secret};
 use tokio::time::sleep;
@@ -123,6 +123,43 @@ async fn a_start_with_the_clock_ahead_deletes_no_records_before_it_is_corrected(
     let node = Running::start_in(dir.path(), env, hasty).await;
     sleep(ROUNDS).await;
     assert_eq!(node.read_all(&name).await.len(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_with_the_clock_ahead_forgets_only_a_token_whose_id_is_reused_and_dates_no_reading() {
+    let machine = World::new(0, Wire::default());
+    let (env, dir) = (machine.env(env().stores), tempfile::tempdir().unwrap());
+    let started_ms = env.now_ms();
+    let issue = async |node: &Running, id: &str, hours: Option<u64>| {
+        let expires_at = hours.map(|hours| serde_json::json!(Rfc3339(started_ms + hours * 3_600_000)));
+        let token = NewToken {
+            id: AccessTokenId::new(id).unwrap(),
+            scope: Scope::default(),
+            auto_prefix: false,
+            stream_prefix: String::new(),
+            expires_at: expires_at.map(|at| Expiry::parse(at.as_str().unwrap()).unwrap()),
+            issuers: Vec::new(),
+        };
+        node.frontend.issue_token(internal(), token).await.unwrap();
+    };
+    let node = Running::start_in(dir.path(), env.clone(), hasty).await;
+    issue(&node, "reused", Some(2)).await;
+    issue(&node, "kept", Some(3)).await;
+    node.create(&stream("s")).await.unwrap();
+    node.stop().await;
+
+    machine.set_clock(WRONG_MS);
+    let node = Running::start_in(dir.path(), env, hasty).await;
+    issue(&node, "other", None).await;
+    issue(&node, "reused", None).await;
+    node.append(&stream("s"), &[b"x"]).await.unwrap();
+    sleep(Duration::from_secs(180)).await;
+    let (state, kept) = (node.meta.state(), AccessTokenId::new("kept").unwrap());
+    assert!(state.at_once(|view| view.access_token(&kept)).unwrap().is_some());
+    assert_eq!(node.flushed_records(&stream("s")), 1);
+    let readings = state.stored(&Holder::Basin(node.basin.clone())).unwrap();
+    assert!(readings.latest().is_none_or(|it| it.bytes == 0));
     node.stop().await;
 }
 
