@@ -32,7 +32,7 @@ use millrace_server_segments::manifest::Chains;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use super::share::Share;
+use super::share::{Share, is_among};
 use super::tolerate_refusal;
 use crate::drops::tolerate_unread;
 use crate::runner::{BackgroundTask, Round, RoundResult};
@@ -72,20 +72,21 @@ impl BackgroundTask for Deletion {
     }
 
     async fn run(&mut self, round: &Round) -> RoundResult {
-        let Some(share) = Share::of_task(Task::Deletion, self.node, &self.meta.state())? else {
+        let shares = Share::of_task(Task::Deletion, self.node, &self.meta.state(), self.env.now_ms())?;
+        if shares.is_empty() {
             return Ok(());
-        };
+        }
         let untold = std::mem::take(&mut *self.untold());
         for (stream, channel) in untold {
             self.tell_owner(stream, Some(channel)).await;
         }
         let mut basins = self.meta.state().deleting_basins()?;
-        basins.retain(|deleting| share.has_basin(deleting.basin.id));
+        basins.retain(|deleting| shares.iter().any(|share| share.has_basin(deleting.basin.id)));
         for deleting in basins.iter().filter(|deleting| !deleting.marked) {
             self.mark_streams(deleting.basin.id).await?;
             round.postpone(1);
         }
-        self.purge_streams(share, round).await?;
+        self.purge_streams(&shares, round).await?;
         for deleting in basins.iter().filter(|deleting| deleting.marked) {
             let basin = deleting.basin.id;
             if tolerate_refusal(self.meta.propose(PurgeBasin { basin }).await)?.is_none() {
@@ -119,14 +120,14 @@ impl Deletion {
         Ok(())
     }
 
-    async fn purge_streams(&self, share: Share, round: &Round) -> Result<(), MetaError> {
+    async fn purge_streams(&self, shares: &[Share], round: &Round) -> Result<(), MetaError> {
         let mut after = None;
         loop {
             let page = self.meta.state().deleting_streams(after, PAGE)?;
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(*last);
             let mut own = Vec::new();
-            for deleting in page.iter().filter(|it| share.has_stream(it.stream)) {
+            for deleting in page.iter().filter(|it| is_among(it.stream, shares)) {
                 match self.meta.state().at_once(|view| view.queued_stream(*deleting)) {
                     Ok(stream) => own.extend(stream),
                     Err(error) => round.fail(1, error),

@@ -32,6 +32,7 @@ pub mod pack;
 pub mod repair;
 pub mod replace_alone;
 pub mod retention;
+pub mod rewriting;
 pub mod runner;
 pub mod segment_repair;
 pub mod share;

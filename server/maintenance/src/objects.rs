@@ -75,9 +75,11 @@ impl BackgroundTask for DeadObjects {
             applied.before(self.grace, index, Instant::now())
         });
         let state = self.meta.state();
-        let Some(share) = Share::of_task(Task::Gc, self.node, &state)? else {
+        let shares = Share::of_task(Task::Gc, self.node, &state, self.env.now_ms())?;
+        if shares.is_empty() {
             return Ok(());
-        };
+        }
+        let is_own = |object| shares.iter().any(|share| share.has_object(object));
         let grace_ms = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
         let mut after = None;
         loop {
@@ -85,14 +87,14 @@ impl BackgroundTask for DeadObjects {
             page.retain(|dead| dead.cursor.log_index() <= aged_through);
             if let Some(held_after) = self.holds.keep_after() {
                 let held = page.extract_if(.., |dead| dead.cursor.log_index() > held_after);
-                round.postpone(held.filter(|dead| share.has_object(dead.object)).count());
+                round.postpone(held.filter(|dead| is_own(dead.object)).count());
             }
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.cursor);
             let now_ms = self.env.now_ms();
             let mut due = Vec::new();
             for dead in page {
-                if dead.dead_at_ms.saturating_add(grace_ms) <= now_ms && share.has_object(dead.object) {
+                if dead.dead_at_ms.saturating_add(grace_ms) <= now_ms && is_own(dead.object) {
                     due.push(dead.object);
                 }
             }
@@ -100,7 +102,7 @@ impl BackgroundTask for DeadObjects {
                 continue;
             }
             // An older copy of the metadata still needs these objects.
-            let claimed = match self.claims.before_deleting(self.grace).await {
+            let claimed = match self.claims.before_deleting_dead_objects(self.grace).await {
                 Ok(claimed) => claimed,
                 Err(error) => {
                     tracing::info!(%error, "failed to renew the store claim; postponing deletion of unreferenced segment objects");

@@ -5,10 +5,14 @@
 //! Nodes may disagree for a moment, because one has heard of a third node and another has not. Then some work is done
 //! twice or a little later, and nothing worse happens.
 //!
+//! A node that keeps crashing stays registered, but may never get to its work. So for a while after a restart, the node
+//! before it also does its share.
+//!
 //! Below version 3, earlier releases may divide every task among all nodes but frontends, so the shares stay as they
 //! are there. A node with a channel then also does the shares of those without one, where a task needs it.
 
 use std::collections::BTreeSet;
+use std::iter::successors;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, ChannelId, Incarnation, NodeId, StreamId};
@@ -18,6 +22,9 @@ use millrace_metadata::query::NodeRecord;
 use millrace_metadata::version::Feature;
 use millrace_raft::reader::StateReader;
 use millrace_server_base::config::{Task, Tasks};
+
+/// How long after a restart a node has a stand-in. Its gc begins only after `reader-grace`.
+const STAND_IN_MS: u64 = 10 * 60 * 1000;
 
 /// One of several equal parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,14 +71,8 @@ impl Crew {
 
     /// The shares of the task that are the node's. There may be several only if the task needs a channel.
     pub fn shares(&self, task: Task, node: NodeId) -> Vec<Share> {
-        let is_able = |node: NodeId| {
-            !task.needs_channel() || self.owners.contains(&node) || planted(Bug::ShareWithoutChannel)
-        };
-        let holders = self
-            .living
-            .iter()
-            .filter(|it| self.may_be_mixed || (runs(it, task) && is_able(it.node)));
-        let holders: Vec<NodeId> = holders.map(|it| it.node).collect();
+        let is_able = |node: NodeId| self.is_able(task, node);
+        let holders: Vec<NodeId> = self.holders(task).iter().map(|it| it.node).collect();
         if !holders.contains(&node) || !is_able(node) {
             return Vec::new();
         }
@@ -80,6 +81,35 @@ impl Crew {
             .zip(holders)
             .filter(|(_, holder)| *holder == node || !is_able(*holder));
         own.map(|(index, _)| Share { index, of }).collect()
+    }
+
+    /// The node's share of a task that needs no channel, and those of the recently restarted nodes that follow it. A wrong
+    /// clock can only repeat work, or leave it to its holder.
+    pub fn shares_with_stand_ins(&self, task: Task, node: NodeId, now_ms: u64) -> Vec<Share> {
+        debug_assert!(!task.needs_channel(), "a node may have several shares of {task}");
+        let holders = self.holders(task);
+        let has_restarted = |share: &Share| {
+            let holder = holders[share.index as usize];
+            !holder.former.is_empty() && holder.registered_at_ms.abs_diff(now_ms) < STAND_IN_MS
+        };
+        let own = self.shares(task, node).pop();
+        // A node that needs a stand-in is none itself.
+        let most = if own.as_ref().is_some_and(has_restarted) {
+            1
+        } else {
+            holders.len()
+        };
+        let shares = successors(own, |share| Some(share.next()).filter(has_restarted));
+        shares.take(most).collect()
+    }
+
+    fn holders(&self, task: Task) -> Vec<&NodeRecord> {
+        let holds = |it: &&NodeRecord| self.may_be_mixed || (runs(it, task) && self.is_able(task, it.node));
+        self.living.iter().filter(holds).collect()
+    }
+
+    fn is_able(&self, task: Task, node: NodeId) -> bool {
+        !task.needs_channel() || self.owners.contains(&node) || planted(Bug::ShareWithoutChannel)
     }
 
     /// The tasks that no node has a share of. While no channel is active, those that need one are left out.
@@ -102,6 +132,10 @@ fn runs(node: &NodeRecord, task: Task) -> bool {
     suits && Tasks { skipped }.contains(task)
 }
 
+pub fn is_among(stream: StreamId, shares: &[Share]) -> bool {
+    shares.iter().any(|share| share.has_stream(stream))
+}
+
 /// The ranges of stream ids that the shares cover together, in order and without overlap. See [`Share::streams`].
 pub fn ranges(shares: impl Iterator<Item = Share>) -> Vec<(StreamId, Option<StreamId>)> {
     let mut all: Vec<_> = shares.map(Share::streams).collect();
@@ -119,10 +153,14 @@ pub fn ranges(shares: impl Iterator<Item = Share>) -> Vec<(StreamId, Option<Stre
 }
 
 impl Share {
-    /// The node's share of a task that needs no channel; `None` if it has none.
-    pub fn of_task(task: Task, node: NodeId, state: &StateReader) -> Result<Option<Self>, StoreError> {
-        debug_assert!(!task.needs_channel(), "a node may have several shares of {task}");
-        Ok(Crew::read(state)?.shares(task, node).pop())
+    /// See [`Crew::shares_with_stand_ins`].
+    pub fn of_task(
+        task: Task,
+        node: NodeId,
+        state: &StateReader,
+        now_ms: u64,
+    ) -> Result<Vec<Self>, StoreError> {
+        Ok(Crew::read(state)?.shares_with_stand_ins(task, node, now_ms))
     }
 
     #[cfg(test)]
@@ -276,6 +314,36 @@ mod tests {
             [Task::Manifests, Task::Sweep]
         );
         assert_eq!(crew(&nodes, &[], false).unassigned(), [Task::Sweep]);
+    }
+
+    #[test]
+    fn the_shares_of_restarted_nodes_are_also_done_by_the_node_before_them() {
+        let restarted = |number, registered_at_ms| NodeRecord {
+            former: vec![Incarnation(2)],
+            registered_at_ms,
+            ..node(number)
+        };
+        let nodes = [
+            restarted(1, STAND_IN_MS),
+            restarted(2, 0),
+            node(3),
+            restarted(4, STAND_IN_MS),
+        ];
+        let crew = crew(&nodes, &[], false);
+        let indexes = |now_ms| {
+            [1, 2, 3, 4, 5].map(|node| {
+                let shares = crew.shares_with_stand_ins(Task::Gc, NodeId(node), now_ms);
+                Vec::from_iter(shares.iter().map(|it| it.index))
+            })
+        };
+        assert_eq!(
+            indexes(STAND_IN_MS),
+            [vec![0], vec![1], vec![2, 3, 0], vec![3], vec![]]
+        );
+        assert_eq!(
+            indexes(2 * STAND_IN_MS),
+            [vec![0], vec![1], vec![2], vec![3], vec![]]
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use millrace_api::id::NodeId;
 use millrace_server_base::config::Task;
+use millrace_server_base::env::Env;
 use millrace_server_base::space::Space;
 use millrace_server_channel::claims::Claims;
 use millrace_server_stores::cell::{Cell, ObjectPath};
@@ -35,6 +36,7 @@ type Suspects = BTreeMap<ObjectPath, u64>;
 /// The sweeps of this node, for the channels of its share.
 pub struct Sweeps {
     pub node: NodeId,
+    pub env: Env,
     pub cell: Cell,
     pub claims: Claims,
     pub holds: Holds,
@@ -75,12 +77,12 @@ impl Sweeps {
     /// Deletes the suspects that are still orphans, unless they may have become so after a running backup began. Returns
     /// the others that it found.
     async fn sweep(&self, suspects: &Suspects, round: &Round) -> Result<Suspects, SweepError> {
-        let share = Share::of_task(Task::Sweep, self.node, &self.cell.meta.state())
+        let shares = Share::of_task(Task::Sweep, self.node, &self.cell.meta.state(), self.env.now_ms())
             .map_err(millrace_raft::error::MetaError::from)?;
-        let Some(share) = share else {
+        if shares.is_empty() {
             return Ok(Suspects::new());
-        };
-        let mut sweep = Sweep::new(self.cell.clone(), Scope::Share(share));
+        }
+        let mut sweep = Sweep::new(self.cell.clone(), Scope::Shares(shares));
         let (mut found, mut removed, mut unknown) = (Suspects::new(), 0u64, 0u64);
         let mut failures = 0;
         loop {
@@ -177,6 +179,7 @@ mod tests {
     fn sweeps(fixture: &Fixture) -> Sweeps {
         Sweeps {
             node: NODE,
+            env: Env::system(),
             cell: fixture.cell.clone(),
             claims: fixture.claims(),
             holds: Holds::default(),

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::drops::{Drops, Size, finish_all, tolerate_unread};
 use crate::runner::{BackgroundTask, Round, RoundResult};
-use crate::share::Share;
+use crate::share::{Share, is_among};
 use crate::young_trims::YoungTrims;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -53,9 +53,10 @@ impl BackgroundTask for Trims {
     async fn run(&mut self, round: &Round) -> RoundResult {
         self.clock.remember_step().await;
         let meta = &self.chains.meta;
-        let Some(share) = Share::of_task(Task::Retention, self.node, &meta.state())? else {
+        let shares = Share::of_task(Task::Retention, self.node, &meta.state(), self.clock.later_ms())?;
+        if shares.is_empty() {
             return Ok(());
-        };
+        }
         let (mut after, mut all) = (None, BTreeSet::new());
         let drops = Drops::new(meta, round);
         let may_batch = meta.version()?.has(Feature::BatchedTrims);
@@ -64,7 +65,7 @@ impl BackgroundTask for Trims {
             let Some(last) = page.last() else { break };
             after = Some(*last);
             let (mut jobs, mut streams) = (Vec::new(), Vec::new());
-            for stream in page.into_iter().filter(|stream| share.has_stream(*stream)) {
+            for stream in page.into_iter().filter(|stream| is_among(*stream, &shares)) {
                 all.insert(stream);
                 let now = Instant::now();
                 if self.young.waits(stream, now) {

@@ -101,8 +101,31 @@ pub struct Claims {
     shared: Option<Arc<Shared>>,
     /// `None` on a standalone node.
     voters: Option<VoterClaims>,
-    /// Counts the flushes, compactions and manifests that were ever committed. `None` if that is not known.
-    writes: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+    /// `None` if they are not known.
+    writes: Arc<dyn Fn() -> Option<Writes> + Send + Sync>,
+}
+
+/// Counts the writes that were ever committed.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+struct Writes {
+    flushes: u64,
+    /// Compactions and manifests.
+    rewrites: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Any,
+    /// See [`Claims::before_deleting_dead_objects`].
+    DeadObjects,
+}
+
+#[derive(Default)]
+struct Latest {
+    /// Set from a use of the spare until the next ordinary claim.
+    spare: Option<SpareUse>,
+    /// Before the latest claim of either kind.
+    rewrites: Option<u64>,
 }
 
 struct Shared {
@@ -112,8 +135,10 @@ struct Shared {
     wals: Wals,
     /// When the last claim that counts was begun.
     begun: watch::Sender<Option<Instant>>,
-    /// Held while a claim is made. Has a value from a use of the spare until the next ordinary claim.
-    making: Mutex<Option<SpareUse>>,
+    /// Held while a claim is made.
+    making: Mutex<Latest>,
+    /// The store had no room for the latest claim, or for its spare.
+    is_full: watch::Sender<bool>,
     /// Set once the directory has turned out to be an old copy.
     lost: watch::Sender<Option<ClaimError>>,
 }
@@ -136,6 +161,7 @@ impl Claims {
                 wals,
                 begun: watch::Sender::default(),
                 making: Mutex::default(),
+                is_full: watch::Sender::default(),
                 lost: watch::Sender::default(),
             })),
             voters: None,
@@ -167,10 +193,10 @@ impl Claims {
     pub fn with_metadata(self, meta: Meta) -> Self {
         let writes = move || {
             let channels = meta.state().channels().ok()?;
-            let of_each = channels
-                .iter()
-                .map(|it| it.flush_seq.0 + it.merge_seq.0 + it.pack_seq.0);
-            Some(of_each.sum::<u64>())
+            Some(Writes {
+                flushes: channels.iter().map(|it| it.flush_seq.0).sum(),
+                rewrites: channels.iter().map(|it| it.merge_seq.0 + it.pack_seq.0).sum(),
+            })
         };
         Self {
             writes: Arc::new(writes),
@@ -190,7 +216,11 @@ impl Claims {
     ///
     /// [`ClaimError::OldCopy`] and [`ClaimError::Fenced`] are for good: this process must write and delete nothing more.
     pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
-        self.renew_own(age).await?;
+        self.renew_for(Purpose::Any, age).await
+    }
+
+    async fn renew_for(&self, purpose: Purpose, age: Duration) -> Result<(), ClaimError> {
+        self.renew_own(purpose, age).await?;
         if let Some(voters) = &self.voters {
             voters.wait(age).await;
         }
@@ -203,23 +233,37 @@ impl Claims {
         Ok(Claimed::after_renewal())
     }
 
-    /// After a use of the spare, makes an ordinary claim and a new spare as soon as the store has room. Runs until it is
-    /// dropped.
+    /// The same for segment objects that the metadata lists as dead. In a full store the latest claim is enough for them,
+    /// until something is rewritten: a copy can then miss only records that were deleted, trimmed or expired.
+    pub async fn before_deleting_dead_objects(&self, age: Duration) -> Result<Claimed, ClaimError> {
+        self.renew_for(Purpose::DeadObjects, age).await?;
+        Ok(Claimed::after_renewal())
+    }
+
+    /// Resolves while the store is too full for a claim. A rewrite that won the next free room would stop all deletions.
+    pub async fn store_is_full(&self) {
+        let Some(shared) = &self.shared else {
+            return std::future::pending().await;
+        };
+        // The sender is in `self`.
+        let _ = shared.is_full.subscribe().wait_for(|is_full| *is_full).await;
+    }
+
+    /// After the store was full, makes an ordinary claim and a new spare as soon as it has room. Runs until it is dropped.
     pub async fn replace_used_spare(self) {
         let Some(shared) = &self.shared else { return };
         loop {
+            self.store_is_full().await;
             sleep(FULL_PAUSE).await;
-            let mut spare = shared.making.lock().await;
-            let now = Instant::now();
-            // The next renewal reports an error.
-            if spare.is_some() && shared.claim().await.is_ok() {
-                *spare = None;
-                shared.begun.send_replace(Some(now));
+            let mut latest = shared.making.lock().await;
+            if *shared.is_full.borrow() {
+                // The next renewal reports an error.
+                let _ = shared.renew_by_writing(&mut latest, (self.writes)()).await;
             }
         }
     }
 
-    async fn renew_own(&self, age: Duration) -> Result<(), ClaimError> {
+    async fn renew_own(&self, purpose: Purpose, age: Duration) -> Result<(), ClaimError> {
         let Some(shared) = &self.shared else { return Ok(()) };
         if let Some(error @ ClaimError::Fenced(_)) = shared.lost.borrow().clone() {
             return Err(error);
@@ -238,7 +282,7 @@ impl Claims {
             if is_enough() {
                 return Ok(());
             }
-            match shared.try_renew(&mut making, &*self.writes).await {
+            match shared.try_renew(&mut making, purpose, &*self.writes).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
                     tracing::info!("failed to write this node's claim because the store is full; will retry");
@@ -287,24 +331,37 @@ impl Claims {
 }
 
 impl Shared {
-    /// `false` if the store is full, and the spare claim does not help.
+    /// `false` if the store is full, and neither the spare nor the latest claim helps.
     async fn try_renew(
         &self,
-        spare: &mut Option<SpareUse>,
-        writes: &(dyn Fn() -> Option<u64> + Send + Sync),
+        latest: &mut Latest,
+        purpose: Purpose,
+        writes: &(dyn Fn() -> Option<Writes> + Send + Sync),
     ) -> Result<bool, ClaimError> {
         let (now, has_claimed) = (Instant::now(), self.begun.borrow().is_some());
-        match self.claim().await {
-            Ok(()) => *spare = None,
-            Err(ClaimError::Store(error)) if error.is_full() => {
-                if !has_claimed || !self.use_spare(spare, writes()).await? {
-                    return Ok(false);
-                }
-            }
-            Err(error) => return Err(error),
+        match self.renew_by_writing(latest, writes()).await {
+            Err(ClaimError::Store(error)) if error.is_full() => self.is_full.send_replace(true),
+            other => return other.map(|()| true),
+        };
+        let writes = writes();
+        let rewrites = writes.map(|it| it.rewrites);
+        if has_claimed && self.use_spare(&mut latest.spare, writes).await? {
+            latest.rewrites = rewrites;
+            self.begun.send_replace(Some(now));
+            return Ok(true);
         }
+        Ok(purpose == Purpose::DeadObjects && rewrites.is_some() && rewrites == latest.rewrites)
+    }
+
+    async fn renew_by_writing(&self, latest: &mut Latest, before: Option<Writes>) -> Result<(), ClaimError> {
+        let now = Instant::now();
+        self.claim().await?;
+        *latest = Latest {
+            spare: None,
+            rewrites: before.map(|it| it.rewrites),
+        };
         self.begun.send_replace(Some(now));
-        Ok(true)
+        Ok(())
     }
 
     /// Makes one claim, with an incarnation of its own.
@@ -331,7 +388,9 @@ impl Shared {
                 {
                     if let ([store], [seen]) = (&stores[..], &seen[..]) {
                         // After a failure, the next claim tries again.
-                        let _ = timeout(ANSWER_TIMEOUT, self.keep_only_spare(&**store, &seen.older)).await;
+                        let kept = timeout(ANSWER_TIMEOUT, self.keep_only_spare(&**store, &seen.older)).await;
+                        self.is_full
+                            .send_replace(matches!(kept, Ok(Err(error)) if error.is_full()));
                     } else {
                         delete(&stores, seen).await;
                     }

@@ -16,15 +16,15 @@
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_wal::{Claim, CreateOutcome, Payload, Proof, ReadRange, StoreError, ZoneStore, with_timeout};
 
-use super::{ANSWER_TIMEOUT, ClaimError, Shared, look, refuse_fenced};
+use super::{ANSWER_TIMEOUT, ClaimError, Shared, Writes, look, refuse_fenced};
 
 const SPARE_NUMBER: u64 = 0;
 pub const COVER_NUMBER: u64 = 1;
 
 /// This process has begun to uncover the spare.
 pub struct SpareUse {
-    /// The number of committed writes before that.
-    writes: Option<u64>,
+    /// As of before that.
+    writes: Option<Writes>,
 }
 
 pub fn cover(node: NodeId) -> Claim {
@@ -77,7 +77,7 @@ impl Shared {
     pub(super) async fn use_spare(
         &self,
         used: &mut Option<SpareUse>,
-        writes: Option<u64>,
+        writes: Option<Writes>,
     ) -> Result<bool, ClaimError> {
         if used
             .as_ref()

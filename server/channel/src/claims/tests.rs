@@ -141,7 +141,12 @@ async fn a_store_that_takes_no_write_is_claimed_by_deleting_and_refuses_earlier_
     ))];
     let (directory, counted) = (tempfile::tempdir().unwrap(), writes.clone());
     let own = Claims {
-        writes: Arc::new(move || Some(counted.load(Ordering::Relaxed))),
+        writes: Arc::new(move || {
+            Some(Writes {
+                flushes: counted.load(Ordering::Relaxed),
+                rewrites: 0,
+            })
+        }),
         ..claims(directory.path(), &store)
     };
     own.renew(ANY_AGE).await.unwrap();
@@ -160,6 +165,40 @@ async fn a_store_that_takes_no_write_is_claimed_by_deleting_and_refuses_earlier_
         faults.heal();
         sleep(3 * FULL_PAUSE).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_objects_leave_a_full_store_after_a_flush_but_not_after_a_rewrite() {
+    let (faults, writes) = (Faults::new(1), watch::Sender::new(Writes::default()));
+    let store: [Arc<dyn ZoneStore>; 1] = [Arc::new(FaultStore::new(
+        Arc::new(MemoryStore::new()),
+        faults.clone(),
+    ))];
+    let (directory, counted) = (tempfile::tempdir().unwrap(), writes.subscribe());
+    let own = Claims {
+        writes: Arc::new(move || Some(*counted.borrow())),
+        ..claims(directory.path(), &store)
+    };
+    let may_delete_dead = async || {
+        let claimed = own.before_deleting_dead_objects(Duration::ZERO);
+        timeout(Duration::from_secs(60), claimed)
+            .await
+            .map(Result::unwrap)
+            .is_ok()
+    };
+    let is_full = async || timeout(FULL_PAUSE, own.store_is_full()).await.is_ok();
+    own.renew(ANY_AGE).await.unwrap();
+    tokio::spawn(own.clone().replace_used_spare());
+    assert!(!is_full().await);
+    fill(&faults);
+    assert!(may_delete(&own).await && is_full().await);
+    writes.send_modify(|it| it.flushes += 1);
+    assert!(may_delete_dead().await && !may_delete(&own).await);
+    writes.send_modify(|it| it.rewrites += 1);
+    assert!(!may_delete_dead().await);
+    faults.heal();
+    sleep(3 * FULL_PAUSE).await;
+    assert!(!is_full().await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -138,7 +138,7 @@ impl Claims {
         let mut asked = asked.subscribe();
         let (mut through, mut age) = (0, Duration::MAX);
         loop {
-            match self.renew_own(age).await {
+            match self.renew_own(super::Purpose::Any, age).await {
                 Ok(()) => keep_highest(claimed, through),
                 Err(ClaimError::OldCopy(_) | ClaimError::Fenced(_)) => return,
                 Err(error) => {

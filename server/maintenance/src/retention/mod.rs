@@ -36,7 +36,7 @@ use millrace_server_segments::manifest::Chains;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use super::share::{Crew, Share, ranges};
+use super::share::{Crew, Share, is_among, ranges};
 use crate::drops::{Drops, finish_all};
 use crate::runner::{BackgroundTask, Round, RoundResult};
 
@@ -97,7 +97,7 @@ impl Retention {
             self.tell_owner(stream).await?;
         }
         let crew = Crew::read(&self.meta.state())?;
-        let retained = crew.shares(Task::Retention, self.node);
+        let retained = crew.shares_with_stand_ins(Task::Retention, self.node, self.clock.later_ms());
         let shortened = crew.shares(Task::Shortening, self.node);
         let mut read = 0;
         if self.meta.state().is_indexed()? {
@@ -254,8 +254,4 @@ impl Retention {
 fn is_served(due: &Due, shares: &[Share], overdue_ms: u64) -> bool {
     let is_in_next = || shares.iter().any(|share| share.next().has_stream(due.stream));
     is_among(due.stream, shares) || (due.at_ms < overdue_ms && is_in_next())
-}
-
-fn is_among(stream: StreamId, shares: &[Share]) -> bool {
-    shares.iter().any(|share| share.has_stream(stream))
 }

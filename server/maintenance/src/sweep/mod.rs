@@ -52,11 +52,11 @@ pub struct Sweep {
 }
 
 /// The objects that a sweep checks.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub enum Scope {
     All,
-    /// The channels of this share. The first share also has what belongs to no channel.
-    Share(Share),
+    /// The channels of these shares. The first share also has what belongs to no channel.
+    Shares(Vec<Share>),
 }
 
 /// The result of one step.
@@ -256,16 +256,16 @@ pub fn remove(
 }
 
 impl Scope {
-    fn has(self, channel: Option<ChannelId>) -> bool {
+    fn has(&self, channel: Option<ChannelId>) -> bool {
         match (self, channel) {
             (Self::All, _) => true,
-            (Self::Share(share), Some(channel)) => share.has_channel(channel),
-            (Self::Share(share), None) => share.is_first(),
+            (Self::Shares(shares), Some(channel)) => shares.iter().any(|it| it.has_channel(channel)),
+            (Self::Shares(shares), None) => shares.iter().any(|it| it.is_first()),
         }
     }
 
     /// The key from which to go on after a page: the channels of other shares are skipped.
-    fn beyond(self, area: Area, last: &str) -> String {
+    fn beyond(&self, area: Area, last: &str) -> String {
         let foreign = area.channel_of(last).filter(|channel| !self.has(Some(*channel)));
         let end = foreign.map(|channel| last_key(area, channel));
         end.filter(|end| end.as_str() > last)

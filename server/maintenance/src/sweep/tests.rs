@@ -194,7 +194,7 @@ async fn shares_of_a_sweep_find_everything_once_between_them() {
     for of in 1..4 {
         let mut found = Vec::new();
         for index in 0..of {
-            let scope = Scope::Share(Share::part(index, of));
+            let scope = Scope::Shares(vec![Share::part(index, of)]);
             let mut sweep = Sweep::new(kinds.fixture.cell.clone(), scope);
             while let Some(looked) = sweep.step().await.unwrap() {
                 found.extend(looked.found.into_iter().map(|it| it.place.key));

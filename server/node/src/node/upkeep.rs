@@ -14,6 +14,7 @@ use millrace_server_maintenance::objects::DeadObjects;
 use millrace_server_maintenance::pack::Packing;
 use millrace_server_maintenance::repair::Repair;
 use millrace_server_maintenance::retention::Retention;
+use millrace_server_maintenance::rewriting::Rewriting;
 use millrace_server_maintenance::segment_repair::SegmentRepair;
 use millrace_server_maintenance::sweeps::Sweeps;
 use millrace_server_maintenance::trims::Trims;
@@ -179,7 +180,7 @@ impl Components<'_> {
             small_bytes,
         };
         let compaction = Compaction::new(channels.clone(), compactor, trimmed, interval);
-        self.runner.spawn(tasks, compaction);
+        self.runner.spawn(tasks, self.rewriting(compaction));
         let chains = self.chains();
         let packing = Packing::new(
             context.node,
@@ -188,7 +189,7 @@ impl Components<'_> {
             config.chain_rows,
             interval,
         );
-        self.runner.spawn(tasks, packing);
+        self.runner.spawn(tasks, self.rewriting(packing));
     }
 
     /// Streams that were deleted, objects that hold nothing any more, and what nobody names.
@@ -208,6 +209,7 @@ impl Components<'_> {
         self.runner.spawn(tasks, dead_objects);
         let sweeps = Sweeps {
             node: context.node,
+            env: context.env.clone(),
             cell: self.cell(),
             claims: self.storage.claims.clone(),
             holds: context.holds.clone(),
@@ -247,6 +249,11 @@ impl Components<'_> {
             progress: Default::default(),
         };
         self.runner.spawn(tasks, repair);
+    }
+
+    fn rewriting<T>(&self, task: T) -> Rewriting<T> {
+        let claims = self.storage.claims.clone();
+        Rewriting { task, claims }
     }
 
     fn sweep_interval(&self) -> Duration {
