@@ -150,6 +150,27 @@ async fn a_retried_entry_of_one_init_file_does_not_shorten_a_retention() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_basin_whose_configuration_is_skipped_gets_no_stream_under_the_old_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let init = dir.path().join("init.toml");
+    let text = "[[basins]]\nname = 'test-basin'\nstreams = [{ name = 'secrets' }]\n\
+                config = { stream_cipher = 'aes-256-gcm', default_stream_config = { retention_policy = '1d' } }";
+    std::fs::write(&init, text).unwrap();
+    let mut cell = finalized(with_other_file(dir.path())).await;
+    cell.create(1, &stream("other")).await;
+    for node in 0..3 {
+        let init = init.clone();
+        restart(&mut cell, node, move |settings| Settings {
+            init_file: Some(init.clone()),
+            ..settings
+        })
+        .await;
+    }
+    assert!(cell.running(2).record(&stream("secrets")).cipher.is_some());
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_init_file_configures_what_was_deleted_but_shortens_no_unused_stream() {
     let dir = tempfile::tempdir().unwrap();
     let init = dir.path().join("init.toml");

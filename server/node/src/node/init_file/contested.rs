@@ -21,26 +21,29 @@ impl Declaration {
                 continue;
             };
             let of_new_streams = |defaults: &StreamConfig| StreamConfig::default().resolve(defaults);
-            let mut defaults = existing.config.default_stream_config;
+            let (mut defaults, mut is_skipped) = (existing.config.default_stream_config, false);
             if let Some(declared) = basin.config.as_ref().map(|it| it.config.default_stream_config) {
                 if deletes_earlier(&of_new_streams(&declared), &of_new_streams(&defaults)) {
                     warn(&basin.name);
-                    basin.config = None;
+                    (basin.config, is_skipped) = (None, true);
                 } else {
                     defaults = declared;
                 }
             }
             for stream in std::mem::take(&mut basin.streams) {
                 let found = state.stream(existing.id, &stream.0)?;
-                let is_contested = found.filter(|it| it.deletion.is_none()).is_some_and(|record| {
-                    // An omitted retention is shortened only for an unused stream.
-                    let kept = (!record.is_unused()).then_some(record.config.retention);
-                    let declared = StreamConfig {
-                        retention: stream.1.config.retention.or(kept),
-                        ..stream.1.config
-                    };
-                    deletes_earlier(&declared.resolve(&defaults), &record.config)
-                });
+                // A new stream would keep the basin's old settings for good, such as having no cipher.
+                let is_contested = found
+                    .filter(|it| it.deletion.is_none())
+                    .map_or(is_skipped, |record| {
+                        // An omitted retention is shortened only for an unused stream.
+                        let kept = (!record.is_unused()).then_some(record.config.retention);
+                        let declared = StreamConfig {
+                            retention: stream.1.config.retention.or(kept),
+                            ..stream.1.config
+                        };
+                        deletes_earlier(&declared.resolve(&defaults), &record.config)
+                    });
                 if is_contested {
                     warn(&format!("{}/{}", basin.name, stream.0));
                 } else {
