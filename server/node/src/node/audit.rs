@@ -12,6 +12,7 @@ use millrace_server_base::shared_settings::Keep;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use millrace_server_service::audit::{Actor, Audit, AuditError, Run, Subject, Writer};
 use millrace_server_service::operations::Frontend;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -27,10 +28,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const GAPS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports the events that crashes may have lost.
+/// Why the audit log is not open yet.
+type Obstacle = Arc<Mutex<Option<String>>>;
+
+/// Reports the events that crashes may have lost, and fails while the log is not open.
 struct Gaps {
     run: Run,
     audit: Audit,
+    obstacle: Obstacle,
 }
 
 #[async_trait]
@@ -41,7 +46,12 @@ impl BackgroundTask for Gaps {
         sleep(GAPS_INTERVAL).await;
     }
 
-    async fn run(&mut self, _: &Round) -> RoundResult {
+    async fn run(&mut self, round: &Round) -> RoundResult {
+        let obstacle = self.obstacle.lock().clone();
+        if let Some(why) = obstacle {
+            round.fail(0, why);
+            return Ok(());
+        }
         Ok(self.run.report_ended(&self.audit).await?)
     }
 }
@@ -56,6 +66,11 @@ pub(super) async fn begin_run(context: &NodeContext) -> Result<Run, MetaError> {
         retry(|| run.open()).await?;
     }
     Ok(run)
+}
+
+/// Closes the run of a start that failed before it could cause an event. If that fails, the log reports a possible gap.
+pub(super) async fn abandon(run: &Run) {
+    let _ = timeout(STOP_TIMEOUT, run.close()).await;
 }
 
 /// Writes the queued events while the other nodes still serve, in case they are stopping too.
@@ -77,6 +92,7 @@ pub(super) async fn finish(audit: &Audit, run: &Run) {
 pub(super) struct PendingLog {
     basin: BasinName,
     writer: Writer,
+    obstacle: Obstacle,
 }
 
 impl PendingLog {
@@ -85,7 +101,9 @@ impl PendingLog {
     async fn open(&self, frontend: &Frontend, retention: Option<Keep>) -> Result<(), AuditError> {
         let mut has_warned = false;
         loop {
-            match self.writer.prepare(frontend, retention).await {
+            let prepared = self.writer.prepare(frontend, retention).await;
+            *self.obstacle.lock() = prepared.as_ref().err().map(ToString::to_string);
+            match prepared {
                 Err(error @ AuditError::Failed { .. }) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "cannot open the audit log yet; will retry");
@@ -119,7 +137,12 @@ pub(super) fn new(context: &NodeContext, security: Option<&Follower>) -> (Audit,
         return (Audit::default(), None);
     };
     let (audit, writer) = Audit::new(basin.clone(), context.node, context.env.clone());
-    let log = PendingLog { basin, writer };
+    let obstacle = Arc::new(Mutex::new(Some("the audit log is not created yet".to_owned())));
+    let log = PendingLog {
+        basin,
+        writer,
+        obstacle,
+    };
     (audit, Some(log))
 }
 
@@ -134,6 +157,7 @@ impl Components<'_> {
         tasks: &mut JoinSet<()>,
     ) -> Result<(), NodeError> {
         let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.channels);
+        let obstacle = log.as_ref().map(|log| log.obstacle.clone()).unwrap_or_default();
         if let Some(log) = log {
             let retention = match &security {
                 Some(security) => security.policy.audit_retention(&context.shared_settings)?,
@@ -166,6 +190,7 @@ impl Components<'_> {
         let gaps = Gaps {
             run: run.clone(),
             audit: frontend.audit().clone(),
+            obstacle,
         };
         self.runner.spawn(tasks, gaps);
         if has_new_root {

@@ -279,9 +279,10 @@ impl Node {
             traffic: port.traffic,
             stop: stop.clone(),
         };
+        let mut unused_run = None;
         let mut started = tokio::select! {
             biased;
-            started = Self::start_on(data_dir, context, membership, monitor, port.http, declaration) => started,
+            started = Self::start_on(data_dir, context, membership, monitor, port.http, declaration, &mut unused_run) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
             () = lifecycle.left_cluster(), if role.is_transient() => Err(NodeError::Frontend(frontend::removed(role))),
@@ -307,13 +308,15 @@ impl Node {
                     frontend::leave(&meta, meta.node(), role).await;
                 }
                 stop.serving.cancel();
+            } else if let Some(run) = &unused_run {
+                audit::abandon(run).await;
             }
             meta.shutdown().await;
         }
         started
     }
 
-    /// The steps from open metadata to a serving node.
+    /// The steps from open metadata to a serving node. `unused_run` is set while the start has done nothing to audit.
     async fn start_on(
         data_dir: Option<DataDir>,
         context: NodeContext,
@@ -321,6 +324,7 @@ impl Node {
         monitor: Monitor,
         http: Server,
         declaration: Option<Declaration>,
+        unused_run: &mut Option<Run>,
     ) -> Result<Self, NodeError> {
         let (config, meta, stop) = (&context.config, &context.meta, &context.stop);
         let mut tasks = JoinSet::new();
@@ -334,6 +338,7 @@ impl Node {
         let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
         warnings::log(config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
+        *unused_run = (!has_new_root).then(|| audit_run.clone());
         tasks.spawn(context.clusters.clone().run());
 
         // Stores and caches.
@@ -351,6 +356,7 @@ impl Node {
         // Channels.
         node.start_express_zones(&mut tasks).await?;
         node.claim_stores(&mut tasks).await?;
+        *unused_run = None;
         let taken_over = node.take_over_channels(&membership, &mut tasks).await;
         if let Some(traces) = traces.take_if(|_| taken_over.is_err()) {
             traces.finish().await;

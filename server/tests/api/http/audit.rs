@@ -7,6 +7,7 @@ use millrace_server_node::config::{NodeConfig, Settings};
 use millrace_server_node::node::Node;
 use serde_json::{Value, json};
 
+use crate::cell::{Running, env, settings, stream};
 use crate::http::access_tokens::{node, operator_of, user};
 use crate::http::support::{Api, TestNode};
 
@@ -179,4 +180,29 @@ async fn the_start_after_a_crash_reports_a_gap() {
     let node = TestNode::start_in(dir.path(), settings);
     let gap = event(&Api::at(node.addr), "audit-gap", "other").await;
     assert_eq!((&gap["left_out"], &gap["of_node"]), (&json!(1), &gap["node"]));
+}
+
+#[tokio::test]
+async fn a_start_that_fails_before_any_change_leaves_no_gap() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let audited = |settings: &mut Settings| {
+        settings.audit = Some("the-audit".parse().unwrap());
+        settings.store = Some(format!("file://{}/store", dir.path().display()));
+    };
+    Running::start(dir.path(), audited).await.stop().await;
+    let mut wrong = settings(dir.path(), audited);
+    wrong.store = Some(format!("file://{}", other.path().display()));
+    Running::refusal(wrong, env()).await;
+
+    let failed_ms = env().now_ms();
+    let mut node = Running::start(dir.path(), audited).await;
+    eventually("the open run is this start's", async || {
+        let runs = node.meta.state().at_once(|view| view.audit_runs()).unwrap();
+        runs[0].1.since_ms >= failed_ms
+    })
+    .await;
+    node.basin = "the-audit".parse().unwrap();
+    let events = node.all_bodies(&stream("events")).await;
+    assert!(!events.concat().contains("audit-gap"), "{events:?}");
+    node.stop().await;
 }

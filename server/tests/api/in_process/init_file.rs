@@ -129,6 +129,8 @@ async fn an_audit_log_that_is_being_deleted_delays_a_start_but_does_not_prevent_
 
         let node = audited(HOUR).await;
         assert!(node.lifecycle.is_ready());
+        let failures = r#"millrace_task_failures_total{task="audit"}"#;
+        eventually("it is reported", async || node.metric(failures).await > Some(0)).await;
         node.stop().await;
         let node = audited(Duration::from_millis(10)).await;
         assert!(has_stream(&node, "the-audit", "events"));
