@@ -11,7 +11,7 @@ use millrace_raft::bucket::holds_log;
 use millrace_raft::group::{Log, Meta, MetaOptions};
 use millrace_server_base::env::Env;
 use millrace_server_base::socket;
-use millrace_server_channel::claims::Claims;
+use millrace_server_channel::claims::{Claims, check_stopped};
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::data_dir::{DataDir, DataDirError, socket_in};
 use millrace_server_node::node::in_store;
@@ -285,6 +285,16 @@ impl Here {
             MetadataMode::Disk => Duration::ZERO,
             MetadataMode::Store => config.trims.readers,
         };
+        if let (true, MetadataMode::Disk, Some(dir)) = (writes, config.metadata, &config.data_dir) {
+            let mut deciding = Vec::new();
+            for (at, area) in cell.segment_copies().0.into_iter().enumerate() {
+                // The sweep reports a replica store that is down.
+                if !area.is_one_of_several() || stores.express.as_ref().is_some_and(|it| it.is_ok(at)) {
+                    deciding.push(cell.store(area)?);
+                }
+            }
+            check_stopped(meta.node(), dir, &deciding).await?;
+        }
         // A claim would lock the real node out if this directory is a copy, and could not be written to a full store.
         let claims = Claims::not_needed();
         Ok((Maintenance::new(cell, claims, grace), looking))

@@ -105,6 +105,7 @@ async fn of_copies_of_the_data_the_first_that_starts_goes_on_and_the_others_are_
         let (said, dir) = (original.refusal().await?, original.data_dir.display().to_string());
         assert!(said.contains(&dir) && said.contains("stale copy"), "{said}");
     }
+    original.storage(&["sweep"]).await.assert_fails("stale copy");
     let server = moved.start().await?;
     assert_eq!(server.api().bodies("s").await?, ["before", "after"]);
     Ok(())
