@@ -54,19 +54,21 @@ async fn exists(copier: &Copier, basin: &BasinName, name: &StreamName, spec: &Wa
     }
 }
 
+/// Tries every watch, and then fails with the first that could not be created.
 pub async fn create_pending(copier: &Copier) -> anyhow::Result<()> {
     let pending = std::mem::take(&mut *copier.watches.lock());
+    let mut result = Ok(());
     for watch in &pending {
         let Pending { basin, name, .. } = watch;
         let created = copier.retry(|| create(copier, watch)).await;
-        created.with_context(|| {
+        result = result.and(created.with_context(|| {
             format!(
                 "the cut-over is incomplete: failed to create the watch {basin}/{name}; run the command again, and if \
                  too many watches cover a name, with an operator's token or with --exclude"
             )
-        })?;
+        }));
     }
-    Ok(())
+    result
 }
 
 async fn create(
