@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::stream::{self, StreamExt};
 use millrace_api::id::NodeId;
-use millrace_api::segment::SegmentObjectId;
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_metadata::command::ForgetObjects;
 use millrace_raft::group::Meta;
 use millrace_server_base::config::Task;
@@ -110,6 +110,9 @@ impl BackgroundTask for DeadObjects {
                     return Ok(());
                 }
             };
+            if self.claims.is_store_full() {
+                round.postpone(due.extract_if(.., |it| it.origin == SegmentOrigin::Index).count());
+            }
             let deleted: Vec<_> = stream::iter(due)
                 .map(|object| self.delete(object, Proof::Released(claimed), round))
                 .buffer_unordered(DELETES)
@@ -144,10 +147,12 @@ impl DeadObjects {
 
 #[cfg(test)]
 mod tests {
+    use millrace_server_channel::fixture::claims;
     use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
+    use millrace_wal::{MemoryStore, StoreError};
 
     use super::*;
-    use millrace_server_stores::fixture::{Fixture, NODE};
+    use millrace_server_stores::fixture::{Fixture, NODE, STREAM};
 
     #[test]
     fn an_index_counts_when_it_has_been_applied_for_the_whole_grace() {
@@ -161,6 +166,31 @@ mod tests {
         });
         assert_eq!(aged, [0, 0, 10, 10, 50, 90]);
         assert_eq!(applied.0.len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_dead_manifest_stays_until_a_claim_can_be_written() {
+        let (fixture, faults, dir) = (Fixture::new().await, Faults::new(1), tempfile::tempdir().unwrap());
+        let manifests = fixture.flush_and_pack_three().await.map(|it| it.to_string());
+        assert!(fixture.chains().expire(STREAM, 1 << 50, 2).await.unwrap());
+        let claimed = FaultStore::new(Arc::new(MemoryStore::new()), faults.clone());
+        let mut task = DeadObjects {
+            node: NODE,
+            env: Env::system(),
+            meta: fixture.cell.meta.clone(),
+            store: fixture.store.clone(),
+            claims: claims(dir.path(), &[Arc::new(claimed)]).with_metadata(fixture.cell.meta.clone()),
+            holds: Holds::default(),
+            grace: Duration::ZERO,
+            applied: None,
+        };
+        task.claims.renew(Duration::ZERO).await.unwrap();
+        faults.add(Rule::new(Fault::Refuse(StoreError::Full("quota".into()))).op(Op::Create));
+        for left in [&manifests[..], &[]] {
+            task.run(&Round::default()).await.unwrap();
+            assert_eq!(fixture.keys().await, left);
+            faults.heal();
+        }
     }
 
     #[tokio::test]

@@ -118,6 +118,8 @@ enum Purpose {
     Any,
     /// See [`Claims::before_deleting_dead_objects`].
     DeadObjects,
+    /// Only a written claim counts, because the other node may delete anything.
+    OtherNodes,
 }
 
 #[derive(Default)]
@@ -235,9 +237,18 @@ impl Claims {
 
     /// The same for segment objects that the metadata lists as dead. In a full store the latest claim is enough for them,
     /// until something is rewritten: a copy can then miss only records that were deleted, trimmed or expired.
+    ///
+    /// A dead manifest may list live segments. Keep it if the store [is full](Self::is_store_full) after this call.
     pub async fn before_deleting_dead_objects(&self, age: Duration) -> Result<Claimed, ClaimError> {
         self.renew_for(Purpose::DeadObjects, age).await?;
         Ok(Claimed::after_renewal())
+    }
+
+    /// Whether the latest claim, or its spare, found no room.
+    pub fn is_store_full(&self) -> bool {
+        self.shared
+            .as_ref()
+            .is_some_and(|shared| *shared.is_full.borrow())
     }
 
     /// Resolves while the store is too full for a claim. A rewrite that won the next free room would stop all deletions.
@@ -256,7 +267,7 @@ impl Claims {
             self.store_is_full().await;
             sleep(FULL_PAUSE).await;
             let mut latest = shared.making.lock().await;
-            if *shared.is_full.borrow() {
+            if self.is_store_full() {
                 // The next renewal reports an error.
                 let _ = shared.renew_by_writing(&mut latest, (self.writes)()).await;
             }
@@ -272,6 +283,7 @@ impl Claims {
         let is_enough = || {
             let begun = *shared.begun.borrow();
             begun.is_some_and(|begun| begun > asked || asked - begun < age)
+                && !(purpose == Purpose::OtherNodes && self.is_store_full())
         };
         // An earlier claim may be enough. Then there is no wait for a store that takes no new one.
         if is_enough() {
@@ -345,7 +357,7 @@ impl Shared {
         };
         let writes = writes();
         let rewrites = writes.map(|it| it.rewrites);
-        if has_claimed && self.use_spare(&mut latest.spare, writes).await? {
+        if has_claimed && purpose != Purpose::OtherNodes && self.use_spare(&mut latest.spare, writes).await? {
             latest.rewrites = rewrites;
             self.begun.send_replace(Some(now));
             return Ok(true);

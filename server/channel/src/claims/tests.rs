@@ -192,6 +192,8 @@ async fn dead_objects_leave_a_full_store_after_a_flush_but_not_after_a_rewrite()
     assert!(!is_full().await);
     fill(&faults);
     assert!(may_delete(&own).await && is_full().await);
+    let for_others = own.renew_own(Purpose::OtherNodes, ANY_AGE);
+    assert!(timeout(Duration::from_secs(60), for_others).await.is_err());
     writes.send_modify(|it| it.flushes += 1);
     assert!(may_delete_dead().await && !may_delete(&own).await);
     writes.send_modify(|it| it.rewrites += 1);

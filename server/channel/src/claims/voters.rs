@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ClaimError, Claims, PAUSE};
+use super::{ClaimError, Claims, PAUSE, Purpose};
 
 /// Before a voter tries a failed claim again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -138,7 +138,7 @@ impl Claims {
         let mut asked = asked.subscribe();
         let (mut through, mut age) = (0, Duration::MAX);
         loop {
-            match self.renew_own(super::Purpose::Any, age).await {
+            match self.renew_own(Purpose::OtherNodes, age).await {
                 Ok(()) => keep_highest(claimed, through),
                 Err(ClaimError::OldCopy(_) | ClaimError::Fenced(_)) => return,
                 Err(error) => {
