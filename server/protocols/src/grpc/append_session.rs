@@ -108,6 +108,10 @@ impl Protocol for Inputs {
         self.requests.decode()?.map(|it| self.input(it)).transpose()
     }
 
+    fn is_malformed(failure: &Status) -> bool {
+        failure.code() == tonic::Code::InvalidArgument
+    }
+
     fn put_ack(number: u64, ack: &AppendAck, out: &mut BytesMut) {
         let ack = Some(ack.into());
         put(Reply::Ack(AppendSessionAck { number, ack }), out);

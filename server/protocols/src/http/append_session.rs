@@ -102,6 +102,10 @@ impl Protocol for Inputs {
         }
     }
 
+    fn is_malformed(failure: &Failure) -> bool {
+        matches!(failure, Failure::Terminal(error) if error.is_callers_fault())
+    }
+
     fn put_ack(_number: u64, ack: &AppendAck, out: &mut BytesMut) {
         put_ack(ack, out);
     }

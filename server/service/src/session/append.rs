@@ -46,6 +46,9 @@ pub trait Protocol: Send {
     /// The next input, if it has arrived together with the last one. Its bytes count for the client until the next `next`.
     fn next_received(&mut self) -> Result<Option<SessionInput>, Self::Failure>;
 
+    /// Whether the client has sent something that is no valid input.
+    fn is_malformed(failure: &Self::Failure) -> bool;
+
     /// Appends the encoded acknowledgement of the input with this number to `out`.
     fn put_ack(number: u64, ack: &AppendAck, out: &mut BytesMut);
 }
@@ -177,7 +180,11 @@ async fn next_input<P: Protocol>(
     tokio::select! {
         biased;
         why = ended => Err(why.into()),
-        input = protocol.next() => input.inspect_err(|_| session.charge_malformed()),
+        input = protocol.next() => input.inspect_err(|failure| {
+            if P::is_malformed(failure) {
+                session.charge_malformed();
+            }
+        }),
     }
 }
 
