@@ -70,28 +70,35 @@ pub enum Asked {
     WithOthers(Shared<Waiting>),
     /// See [`detach`](Self::detach).
     Detached(oneshot::Receiver<Weak<Result<ReadReply, Refusal>>>),
+    /// The answer to a detached question was dropped.
+    Lapsed,
 }
 
 impl Future for Asked {
     type Output = Result<ReadReply, Refusal>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.get_mut() {
+        let this = self.get_mut();
+        match this {
             Self::Alone(pending) => {
                 Poll::Ready(ready!(pending.poll_unpin(cx)).unwrap_or(Err(Refusal::Stopped)))
             }
             Self::WithOthers(shared) => shared.poll_unpin(cx).map(|answered| answered.reply.clone()),
             Self::Detached(receiver) => {
                 let kept = ready!(receiver.poll_unpin(cx)).ok().and_then(|it| it.upgrade());
-                Poll::Ready(kept.map_or(Err(Refusal::NotHere { applied: 0 }), |reply| (*reply).clone()))
+                if kept.is_none() {
+                    *this = Self::Lapsed;
+                }
+                Poll::Ready(kept.map_or(Err(Refusal::Stopped), |reply| (*reply).clone()))
             }
+            Self::Lapsed => Poll::Ready(Err(Refusal::Stopped)),
         }
     }
 }
 
 impl Asked {
     /// The same question for a session that may not be polled for a long time. Its answer is kept for [`ANSWER_KEPT`], and
-    /// then becomes a refusal after which the session asks again.
+    /// then the question yields a refusal and becomes [`Lapsed`](Self::Lapsed).
     pub fn detach(self) -> Self {
         if let Self::Detached(_) = self {
             return self;
@@ -113,7 +120,7 @@ impl Asked {
     /// The shared reply; `None` for a session that asked alone.
     pub fn poll_answered(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<EncodedReply>>> {
         match self {
-            Self::Alone(_) | Self::Detached(_) => Poll::Ready(None),
+            Self::Alone(_) | Self::Detached(_) | Self::Lapsed => Poll::Ready(None),
             Self::WithOthers(shared) => shared.poll_unpin(cx).map(Some),
         }
     }
@@ -248,15 +255,13 @@ mod tests {
     async fn a_detached_question_waits_for_a_slow_owner_but_keeps_no_answer_for_a_stalled_reader() {
         let (channel, mut requests) = ChannelHandle::new(ChannelId(1));
         for (stall, is_kept) in [(ANSWER_KEPT / 2, true), (ANSWER_KEPT * 2, false)] {
-            let asked = TailFanOut::default().wait(&channel, StreamId(1), 7).detach();
+            let mut asked = TailFanOut::default().wait(&channel, StreamId(1), 7).detach();
             let question = read(requests.recv().await.expect("a request"));
             tokio::time::sleep(ANSWER_KEPT * 60).await;
             assert!(question.reply.send(at_tail()).is_ok());
             tokio::time::sleep(stall).await;
-            match asked.await {
-                Ok(_) => assert!(is_kept),
-                Err(refusal) => assert!(!is_kept && refusal.is_elsewhere()),
-            }
+            assert_eq!((&mut asked).await.is_ok(), is_kept);
+            assert_eq!(matches!(asked, Asked::Lapsed), !is_kept);
         }
     }
 

@@ -14,6 +14,7 @@ use millrace_wal::Frame;
 use tokio::time::{Instant, sleep};
 
 use super::{Phase, ReadSession, Setbacks, Source, storage};
+use crate::operations::fan_out::Asked;
 use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use crate::operations::refusal_error;
 use crate::operations::resolve::Lookup;
@@ -94,6 +95,7 @@ impl ReadSession {
         }
         match self.step().await {
             Step::Reply(Ok(reply)) => return Ok(self.on_reply(reply)),
+            Step::Reply(Err(_)) if matches!(self.source, Source::Asked(Asked::Lapsed)) => self.ask_again(),
             Step::Reply(Err(refusal)) => return self.on_refusal(refusal).await,
             Step::Stored(Some(Ok(frames))) => {
                 self.setbacks = Setbacks::default();

@@ -113,6 +113,12 @@ impl ReadSession {
         self.timers.heartbeat_at = self.timers.heartbeat_at.max(Instant::now() + CONFIRM_TIMEOUT);
     }
 
+    /// After an answer was dropped because it came late. The next one gets more time than after a wait for the rate.
+    pub(super) fn ask_again(&mut self) {
+        self.source = Source::Unknown;
+        self.timers.heartbeat_at = self.timers.heartbeat_at.max(Instant::now() + HEARTBEAT_MIN);
+    }
+
     /// At random, so that the sessions of a node do not all speak at once.
     pub(super) fn schedule_heartbeat(&mut self) {
         let spread_ms = (HEARTBEAT_MAX - CONFIRM_TIMEOUT - HEARTBEAT_MIN).as_millis();
