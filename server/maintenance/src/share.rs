@@ -86,11 +86,22 @@ impl Crew {
     /// The node's share of a task that needs no channel, and those of the recently restarted nodes that follow it. A wrong
     /// clock can only repeat work, or leave it to its holder.
     pub fn shares_with_stand_ins(&self, task: Task, node: NodeId, now_ms: u64) -> Vec<Share> {
+        self.shares_standing_in_for(STAND_IN_MS, task, node, now_ms)
+    }
+
+    /// The same for nodes that restarted less than `window_ms` ago.
+    pub fn shares_standing_in_for(
+        &self,
+        window_ms: u64,
+        task: Task,
+        node: NodeId,
+        now_ms: u64,
+    ) -> Vec<Share> {
         debug_assert!(!task.needs_channel(), "a node may have several shares of {task}");
         let holders = self.holders(task);
         let has_restarted = |share: &Share| {
             let holder = holders[share.index as usize];
-            !holder.former.is_empty() && holder.registered_at_ms.abs_diff(now_ms) < STAND_IN_MS
+            !holder.former.is_empty() && holder.registered_at_ms.abs_diff(now_ms) < window_ms
         };
         let own = self.shares(task, node).pop();
         // A node that needs a stand-in is none itself.

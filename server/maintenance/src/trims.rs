@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::drops::{Drops, Size, finish_all, tolerate_unread};
 use crate::runner::{BackgroundTask, Round, RoundResult};
-use crate::share::{Share, is_among};
+use crate::share::{Crew, is_among};
 use crate::young_trims::YoungTrims;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +29,7 @@ pub struct Trims {
     clock: CellClock,
     chains: Chains,
     young: YoungTrims,
+    grace_ms: u64,
 }
 
 impl Trims {
@@ -38,6 +39,7 @@ impl Trims {
             clock,
             chains,
             young: YoungTrims::new(reader_grace),
+            grace_ms: u64::try_from(reader_grace.as_millis()).unwrap_or(u64::MAX),
         }
     }
 }
@@ -53,7 +55,10 @@ impl BackgroundTask for Trims {
     async fn run(&mut self, round: &Round) -> RoundResult {
         self.clock.remember_step().await;
         let meta = &self.chains.meta;
-        let shares = Share::of_task(Task::Retention, self.node, &meta.state(), self.clock.later_ms())?;
+        // A repeated drop could take the segments of a later trim. So a stand-in ends before the holder can begin.
+        let crew = Crew::read(&meta.state())?;
+        let shares =
+            crew.shares_standing_in_for(self.grace_ms, Task::Retention, self.node, self.clock.later_ms());
         if shares.is_empty() {
             return Ok(());
         }
