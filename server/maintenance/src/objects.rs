@@ -172,7 +172,7 @@ mod tests {
     async fn a_dead_manifest_stays_until_a_claim_can_be_written() {
         let (fixture, faults, dir) = (Fixture::new().await, Faults::new(1), tempfile::tempdir().unwrap());
         let manifests = fixture.flush_and_pack_three().await.map(|it| it.to_string());
-        assert!(fixture.chains().expire(STREAM, 1 << 50, 2).await.unwrap());
+        assert!(fixture.chains().expire(STREAM, 1 << 39, 1 << 40).await.unwrap());
         let claimed = FaultStore::new(Arc::new(MemoryStore::new()), faults.clone());
         let mut task = DeadObjects {
             node: NODE,
