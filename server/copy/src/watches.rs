@@ -54,19 +54,24 @@ async fn exists(copier: &Copier, basin: &BasinName, name: &StreamName, spec: &Wa
     }
 }
 
-/// Tries every watch, and then fails with the first that could not be created.
+/// Fails with the first watch that could not be created. After a refusal it still tries the others, but not after the
+/// retries have run out, because each would wait as long again.
 pub async fn create_pending(copier: &Copier) -> anyhow::Result<()> {
     let pending = std::mem::take(&mut *copier.watches.lock());
     let mut result = Ok(());
     for watch in &pending {
         let Pending { basin, name, .. } = watch;
         let created = copier.retry(|| create(copier, watch)).await;
+        let has_timed_out = matches!(created, Err(Error::Temporary(_)));
         result = result.and(created.with_context(|| {
             format!(
                 "the cut-over is incomplete: failed to create the watch {basin}/{name}; run the command again, and if \
                  too many watches cover a name, with an operator's token or with --exclude"
             )
         }));
+        if has_timed_out {
+            break;
+        }
     }
     result
 }
