@@ -2,7 +2,7 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
 # permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|nginx|faults|fuse|chart|systemd|cross|qemu|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|nginx|haproxy|faults|fuse|chart|systemd|cross|qemu|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
@@ -12,6 +12,7 @@
 #   wrk, redis, valgrind   the load generator, strace, Redis and Callgrind: dev/bench
 #   netns   iproute2 and curl: the Durable Streams tests of dev/scripts/clients.sh
 #   nginx   the proxy in the tests of dev/scripts/clients.sh. Its system service is left disabled
+#   haproxy the same between two clusters, for dev/scripts/forwarded.sh
 #   faults  iproute2, iptables and libfaketime: partitions and clock faults of live clusters
 #   fuse    pyfuse3 and iproute2: server/tests/power
 #   chart   containerd and its network tools: dev/scripts/chart.sh. Its system service is left disabled
@@ -108,6 +109,7 @@ want() {
     valgrind) need valgrind ;;
     netns) need ip:iproute2 curl ;;
     nginx) PATH=$PATH:/usr/sbin need nginx ;;
+    haproxy) PATH=$PATH:/usr/sbin need haproxy ;;
     faults) PATH=$PATH:/usr/sbin need ip:iproute2 iptables faketime ;;
     fuse)
       need ip:iproute2
@@ -199,6 +201,6 @@ done
 "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${names[@]}" >&2 \
   || cannot_install "apt-get install failed"
 # Debian starts the service of a new package. The tests start their own.
-for service in nginx containerd; do
+for service in nginx haproxy containerd; do
   [[ " ${packages[*]} " != *" $service "* || ! -d /run/systemd/system ]] || "${as_root[@]}" systemctl disable --now $service
 done

@@ -12,6 +12,7 @@ use millrace_testkit::wait::eventually;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use crate::cell::{http_get, is_forwarded};
 use crate::http::access_tokens::{ROOT, node, require_tokens};
 use crate::http::support::{TestNode, input};
 use crate::transport::*;
@@ -408,4 +409,16 @@ async fn a_client_cannot_pose_as_a_cluster() {
                 .await;
         })
         .await;
+}
+
+#[tokio::test]
+async fn the_test_switch_decides_whether_requests_are_forwarded() {
+    let node = TestNode::start(|_| {});
+    let api = Caller::at(node.addr).new_basin(json!({})).await;
+    api.new_stream(json!({})).await.write(&["x"]).await;
+    let (_, metrics) = http_get(node.addr, "/metrics", None).await;
+    let mut lines = metrics.lines();
+    let has_forwarded =
+        lines.any(|it| it.starts_with("millrace_location_requests_total{") && !it.ends_with(" 0"));
+    assert_eq!(has_forwarded, is_forwarded());
 }

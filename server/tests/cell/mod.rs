@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`Running`] | One node on the test's runtime |
 //! | [`Cell`] | Three of them as a cluster, with faults of the network, clocks, disks and stores |
-//! | [`TestNode`] | One of them on its own threads, for clients that use real connections |
+//! | [`TestNode`] | One of them on its own threads, for clients that use real connections; optionally behind a [`forwarder`] |
 //!
 //! Under `#[tokio::test(start_paused = true)]`, the first two run in virtual time: see [`paused`].
 
@@ -12,6 +12,7 @@
 
 mod backup;
 mod cluster;
+mod forwarder;
 mod node;
 mod paused;
 mod records;
@@ -23,6 +24,7 @@ mod wire;
 pub use {
     self::backup::Target,
     self::cluster::{Cell, Guest, express, free_ports},
+    self::forwarder::is_forwarded,
     self::node::{Running, http_get, settings},
     self::paused::env,
     self::records::{

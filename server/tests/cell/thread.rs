@@ -2,25 +2,29 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use millrace_server_base::env::Env;
 use millrace_server_node::config::Settings;
 use millrace_server_node::node::Ended;
+use millrace_server_service::operations::Frontend;
 use millrace_wal::ZoneStore;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use super::forwarder::{Forwarder, is_forwarded, is_owner_the_subject};
 use super::{OneStore, Running, settings};
 
 /// Dropping it kills the node. A graceful stop would wait until its timeout for HTTP/2 clients, which cannot answer while
 /// the drop blocks their runtime.
 pub struct TestNode {
+    /// For clients.
     pub addr: SocketAddr,
-    stop: CancellationToken,
-    kill: CancellationToken,
-    /// Returns `None` after a kill.
-    thread: Option<std::thread::JoinHandle<Option<Ended>>>,
+    /// Of the node that has the basins, for its metrics. It differs only behind a [`Forwarder`].
+    pub owner: SocketAddr,
+    forwarder: Option<Forwarder>,
+    node: NodeThread,
 }
 
 impl TestNode {
@@ -71,7 +75,58 @@ impl TestNode {
         Self::run(settings, Env::system(), None)
     }
 
-    fn run(settings: Settings, env: Env, own_dir: Option<tempfile::TempDir>) -> Self {
+    /// A node with a location is a part of the test's own account, and gets no forwarder.
+    fn run(mut settings: Settings, env: Env, own_dir: Option<tempfile::TempDir>) -> Self {
+        let is_behind = is_forwarded() && settings.location.is_none();
+        let in_front = is_behind.then(|| Forwarder::take_settings(&mut settings));
+        let node = NodeThread::start(settings, env, own_dir);
+        let forwarder = in_front.map(|settings| Forwarder::start(&node, settings));
+        Self {
+            addr: forwarder.as_ref().map_or(node.addr, |it| it.node.addr),
+            owner: node.addr,
+            forwarder,
+            node,
+        }
+    }
+
+    pub fn url(&self) -> String {
+        format!("http://{}", self.addr)
+    }
+
+    pub fn metrics_url(&self) -> String {
+        format!("http://{}/metrics", self.owner)
+    }
+
+    /// Begins a graceful stop.
+    pub fn begin_stop(&mut self) {
+        match &self.forwarder {
+            Some(forwarder) if !is_owner_the_subject() => forwarder.node.stop.cancel(),
+            _ => self.node.stop.cancel(),
+        }
+    }
+
+    /// Stops gracefully and waits until nothing of the node is left.
+    pub async fn stop(mut self) -> Ended {
+        if let Some(forwarder) = self.forwarder.as_mut().filter(|_| !is_owner_the_subject()) {
+            assert!(matches!(forwarder.node.stop().await, Ended::Stopped));
+        }
+        self.node.stop().await
+    }
+}
+
+/// One node and its runtime. Dropping it kills the node.
+pub(super) struct NodeThread {
+    pub addr: SocketAddr,
+    runtime: Handle,
+    frontend: Weak<Frontend>,
+    stop: CancellationToken,
+    kill: CancellationToken,
+    /// Returns `None` after a kill.
+    thread: Option<std::thread::JoinHandle<Option<Ended>>>,
+}
+
+impl NodeThread {
+    pub fn start(settings: Settings, env: Env, own_dir: Option<tempfile::TempDir>) -> Self {
         let (stop, kill) = (CancellationToken::new(), CancellationToken::new());
         let (stopped, killed) = (stop.clone(), kill.clone());
         let (started, start) = std::sync::mpsc::channel();
@@ -83,7 +138,8 @@ impl TestNode {
                 .expect("a runtime");
             let ended = runtime.block_on(async {
                 let mut node = Running::launch(settings, env).await.expect("the node starts");
-                started.send(node.http).expect("the test waits");
+                let handles = (node.http, Handle::current(), Arc::downgrade(&node.frontend));
+                started.send(handles).expect("the test waits");
                 let graceful = async {
                     stopped.cancelled().await;
                     node.begin_stop();
@@ -98,27 +154,26 @@ impl TestNode {
             drop((runtime, own_dir));
             ended
         });
-        let addr = start.recv().expect("the node started");
+        let (addr, runtime, frontend) = start.recv().expect("the node started");
         Self {
             addr,
+            runtime,
+            frontend,
             stop,
             kill,
             thread: Some(thread),
         }
     }
 
-    pub fn url(&self) -> String {
-        format!("http://{}", self.addr)
+    /// Runs an operation on the node's runtime, and blocks until it ends.
+    pub fn call<T: Send>(&self, operation: impl AsyncFnOnce(Arc<Frontend>) -> T + Send) -> T {
+        let frontend = self.frontend.upgrade().expect("the node runs");
+        let run = || self.runtime.block_on(operation(frontend));
+        std::thread::scope(|scope| scope.spawn(run).join()).expect("the operation does not panic")
     }
 
-    /// Begins a graceful stop.
-    pub fn begin_stop(&mut self) {
+    async fn stop(&mut self) -> Ended {
         self.stop.cancel();
-    }
-
-    /// Stops gracefully and waits until nothing of the node is left.
-    pub async fn stop(mut self) -> Ended {
-        self.begin_stop();
         let thread = self.thread.take().expect("taken here only");
         let joined = tokio::task::spawn_blocking(|| thread.join()).await;
         let ended = joined.expect("a thread to wait on");
@@ -128,7 +183,7 @@ impl TestNode {
     }
 }
 
-impl Drop for TestNode {
+impl Drop for NodeThread {
     fn drop(&mut self) {
         self.kill.cancel();
         if let Some(thread) = self.thread.take() {

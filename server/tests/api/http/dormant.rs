@@ -16,7 +16,7 @@ fn hurried(settings: &mut Settings, finalize_after: Option<Duration>) {
 }
 
 async fn metric(api: &Api, node: &TestNode, name: &str) -> Option<f64> {
-    let reply = Reply::of(api.client.get(format!("{}/metrics", node.url()))).await;
+    let reply = Reply::of(api.client.get(node.metrics_url())).await;
     let (text, prefix) = (String::from_utf8_lossy(&reply.body), format!("millrace_{name} "));
     text.lines()
         .find_map(|line| line.strip_prefix(&prefix)?.parse().ok())

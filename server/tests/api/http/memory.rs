@@ -69,7 +69,7 @@ async fn status(socket: &mut TcpStream) -> u16 {
 }
 
 async fn held(node: &TestNode, operator: &Api, budget: &str) -> u64 {
-    let metrics = Reply::of(operator.client.get(format!("{}/metrics", node.url()))).await;
+    let metrics = Reply::of(operator.client.get(node.metrics_url())).await;
     let text = String::from_utf8_lossy(&metrics.expect(200).body).into_owned();
     let name = format!("millrace_client_memory_bytes{{budget=\"{budget}\"}} ");
     let value = text.lines().find_map(|line| line.strip_prefix(&name));

@@ -19,7 +19,7 @@ use crate::http::support::{Api, PATIENCE, Reply, TestNode, input, open};
 /// Waits until `/metrics` has all these lines: a request counts only after its response has left.
 pub async fn shows(node: &TestNode, samples: &[&str]) {
     eventually("the metrics have all samples", async || {
-        let scraped = http_client::get(format!("{}/metrics", node.url())).await;
+        let scraped = http_client::get(node.metrics_url()).await;
         let scraped = scraped.unwrap().text().await.unwrap();
         let absent = samples
             .iter()

@@ -81,7 +81,7 @@ async fn every_request_needs_exactly_the_permissions_of_its_row() {
 #[tokio::test]
 async fn a_forwarded_request_needs_the_same_permissions() {
     let (home, member) = (
-        node(|_| {}),
+        node(|it| it.location = Some("us".into())),
         node(|it| (it.location, it.audit) = (Some("eu".into()), AUDIT.parse().ok())),
     );
     join(&home, "eu", &member).await;

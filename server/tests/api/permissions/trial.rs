@@ -58,10 +58,7 @@ pub fn code<T>(result: Result<T>) -> Option<String> {
 
 /// The values of counters without labels.
 pub async fn counters<const N: usize>(node: &TestNode, names: [&str; N]) -> [u64; N] {
-    let response = http_client::new()
-        .get(format!("{}/metrics", node.url()))
-        .send()
-        .await;
+    let response = http_client::new().get(node.metrics_url()).send().await;
     let text = response.unwrap().text().await.unwrap();
     names.map(|name| {
         let name = format!("millrace_{name}_total ");

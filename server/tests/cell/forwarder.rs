@@ -1,0 +1,149 @@
+//! With `MILLRACE_FORWARDED=1`, clients reach each [`TestNode`](super::TestNode) through a member without basins.
+//!
+//! `MILLRACE_FORWARDED_SUBJECT=owner` stops the owner first instead of the forwarder, and
+//! `MILLRACE_FORWARDED_PROXY=haproxy` puts HAProxy between them. `dev/scripts/forwarded.sh` runs the combinations.
+
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use millrace_jepsen::live::ports::Ports;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{AuthMode, Settings};
+use millrace_server_service::context::RequestContext;
+use millrace_server_service::operations::account::{LocationAction, LocationRequest, LocationResponse};
+
+use super::thread::NodeThread;
+use super::{PATIENCE, free_ports, settings};
+
+const LOCATION: &str = "edge";
+
+pub fn is_forwarded() -> bool {
+    has("MILLRACE_FORWARDED", "1")
+}
+
+pub(super) fn is_owner_the_subject() -> bool {
+    has("MILLRACE_FORWARDED_SUBJECT", "owner")
+}
+
+fn has(variable: &str, value: &str) -> bool {
+    std::env::var(variable).is_ok_and(|it| it == value)
+}
+
+pub(super) struct Forwarder {
+    pub node: NodeThread,
+    _proxy: Option<Proxy>,
+    _dir: tempfile::TempDir,
+}
+
+impl Forwarder {
+    /// Moves the address and TLS from the owner's settings to the result, and copies the others that concern clients.
+    pub fn take_settings(owner: &mut Settings) -> Settings {
+        Settings {
+            http_addr: owner.http_addr.replace(([127, 0, 0, 1], 0).into()),
+            tls_cert: owner.tls_cert.take(),
+            tls_key: owner.tls_key.take(),
+            tls_self: owner.tls_self.take(),
+            location: Some(LOCATION.into()),
+            auth: owner.auth,
+            basin_domain: owner.basin_domain.clone(),
+            connections_max: owner.connections_max,
+            console: owner.console,
+            cors_origins: owner.cors_origins.clone(),
+            default_basin: owner.default_basin.clone(),
+            http_idle_timeout: owner.http_idle_timeout,
+            memory: owner.memory,
+            no_cors: owner.no_cors,
+            read_links: owner.read_links,
+            stop_timeout: owner.stop_timeout,
+            ..Settings::default()
+        }
+    }
+
+    pub fn start(owner: &NodeThread, own: Settings) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let requires_tokens = own.auth == Some(AuthMode::Tokens);
+        let mut own = own.over(settings(dir.path(), |it| it.store = None));
+        // It would create that basin itself unless it has joined.
+        let default_basin = own.default_basin.take();
+        let mut node = NodeThread::start(own.clone(), Env::system(), None);
+        let proxy = has("MILLRACE_FORWARDED_PROXY", "haproxy").then(|| Proxy::start(owner.addr));
+        let add = LocationAction::Add {
+            location: LOCATION.parse().unwrap(),
+            url: format!("http://{}", node.addr),
+            home_url: Some(format!(
+                "http://{}",
+                proxy.as_ref().map_or(owner.addr, |it| it.addr)
+            )),
+            plain: true,
+        };
+        let code = change(owner, add, requires_tokens).code.unwrap();
+        change(&node, LocationAction::Join { code }, requires_tokens);
+        if default_basin.is_some() {
+            (own.default_basin, own.http_addr) = (default_basin, Some(node.addr));
+            drop(node);
+            node = NodeThread::start(own, Env::system(), None);
+        }
+        Self {
+            node,
+            _proxy: proxy,
+            _dir: dir,
+        }
+    }
+}
+
+fn change(node: &NodeThread, action: LocationAction, requires_tokens: bool) -> LocationResponse {
+    let request = LocationRequest {
+        action,
+        confirm: true,
+    };
+    let changed = node.call(async move |frontend| {
+        frontend
+            .change_locations(RequestContext::internal(), request, requires_tokens)
+            .await
+    });
+    changed.expect("the forwarder joins")
+}
+
+struct Proxy {
+    addr: SocketAddr,
+    process: Child,
+    _port: Ports,
+}
+
+impl Proxy {
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "it waits for a real process, outside any runtime"
+    )]
+    fn start(backend: SocketAddr) -> Self {
+        let port = free_ports(1);
+        let addr = SocketAddr::from(([127, 0, 0, 1], port[0]));
+        let process = Command::new("haproxy")
+            .args([
+                "-q",
+                "-f",
+                concat!(env!("CARGO_MANIFEST_DIR"), "/tests/forwarded/haproxy.cfg"),
+            ])
+            .envs([("FRONT", addr.to_string()), ("BACK", backend.to_string())])
+            .spawn();
+        let proxy = Self {
+            addr,
+            process: process.expect("HAProxy is installed"),
+            _port: port,
+        };
+        let deadline = Instant::now() + PATIENCE;
+        while TcpStream::connect(addr).is_err() {
+            assert!(Instant::now() < deadline, "HAProxy does not start");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        proxy
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
