@@ -139,6 +139,10 @@ features! {
     WatchTenants since 6,
     /// A frontend marks a producer's request that it resends by itself.
     MarkedResends since 6,
+    /// Every node marks its responses, so that another cluster can tell them from a proxy's.
+    MarkedResponses since 6,
+    /// A join code records the token that asked for it, and a member's revocation who made it.
+    AccountActors since 6,
 }
 
 impl Version {

@@ -112,6 +112,7 @@ fn joined(side: u128) -> Script {
             url: cluster(2).url,
             secret_hash: cluster(2).secret_hash,
             expires_at_ms: 5,
+            issuer: None,
         }],
         retired: vec![ClusterSecret(9).hash()],
         changes_kept: Some(8),
@@ -204,7 +205,10 @@ fn account() -> [Script; 2] {
 
     let top = token(1).as_issuer();
     for side in [&mut member, &mut home] {
-        side.run(RevokeTokenTree { top: top.clone() });
+        side.run(RevokeTokenTree {
+            top: top.clone(),
+            by: None,
+        });
     }
     let mut roster = Box::new(home.account().roster);
     roster.serial += 1;
@@ -223,6 +227,7 @@ fn account() -> [Script; 2] {
     let revocation = LocalRevocation {
         token: top,
         cascade: true,
+        by: None,
     };
     member.run(ForgetRevocation { revocation });
 

@@ -17,6 +17,7 @@ use millrace_wal::{DiskOptions, LogSettings, StoreEnvOptions, StoreError, Use, Z
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::process::Process;
+use crate::race::{race, rotated};
 use crate::socket;
 
 /// A connection.
@@ -263,7 +264,12 @@ impl Network for TcpNetwork {
 
     #[allow(clippy::disallowed_methods)] // The one place that connects.
     async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
-        let stream = tokio::net::TcpStream::connect(address).await?;
+        let addresses = Vec::from_iter(tokio::net::lookup_host(address).await?);
+        let stream = race(
+            rotated(addresses, rand::random::<u16>().into()),
+            tokio::net::TcpStream::connect,
+        )
+        .await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
     }

@@ -33,7 +33,6 @@ pub mod repair;
 pub mod replace_alone;
 pub mod retention;
 pub mod rewriting;
-pub mod runner;
 pub mod segment_repair;
 pub mod share;
 pub mod sweep;
@@ -44,6 +43,8 @@ pub mod upgrade;
 pub mod usage;
 pub mod verify;
 mod young_trims;
+
+pub use millrace_server_base::runner;
 
 use millrace_raft::error::MetaError;
 

@@ -10,8 +10,8 @@ use crate::command::{
     ForgetRevocation, MIRRORED_ROWS_MAX, MirrorAccount, MirroredPage, MirroredRow, Response,
 };
 use crate::query::View;
+use crate::record::AccessTokenRecord;
 use crate::record::account::{Account, LocalRevocation, MirrorCursor, Roster, Standing};
-use crate::record::{AccessTokenRecord, Issuer};
 use crate::refused::Refused;
 use crate::state::table::{
     AccessTokens, AccountTable, Basins, Directory, LocalRevocations, ReadTable, RootSecrets, SecretKey, Table,
@@ -112,10 +112,9 @@ pub fn must_own_tokens(txn: &Txn<'_>) -> Outcome<()> {
 }
 
 /// Outside the home, remembers a revocation so that the mirror does not undo it.
-pub fn note_revocation(txn: &mut Txn<'_>, token: Issuer, cascade: bool) -> Outcome<()> {
+pub fn note_revocation(txn: &mut Txn<'_>, revocation: LocalRevocation) -> Outcome<()> {
     if txn.row::<AccountTable>(&())?.is_some_and(|it| !it.is_home()) {
-        let key = token.key;
-        txn.write::<LocalRevocations>(&key, &LocalRevocation { token, cascade });
+        txn.write::<LocalRevocations>(&revocation.token.key, &revocation);
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::command::{
     InstallRootToken, IssueToken, Response, RevokeToken, RevokeTokenTree, TOKENS_PER_STEP, TokensRevoked,
 };
 use crate::record::AccessTokenRecord;
+use crate::record::account::LocalRevocation;
 use crate::refused::Refused;
 use crate::state::table::{
     AccessTokenIds, AccessTokens, ExpiringTokens, IssuedTokens, ReadTable, RootSecrets, secret_key,
@@ -51,7 +52,12 @@ pub fn forget_expired(txn: &mut Txn<'_>, now_ms: u64, limit: usize) -> Outcome<R
 }
 
 pub fn revoke_tree(txn: &mut Txn<'_>, c: &RevokeTokenTree) -> Outcome<Response> {
-    mirror::note_revocation(txn, c.top.clone(), true)?;
+    let revocation = LocalRevocation {
+        token: c.top.clone(),
+        cascade: true,
+        by: c.by.clone(),
+    };
+    mirror::note_revocation(txn, revocation)?;
     let below = txn.rows::<IssuedTokens>(&IssuedTokens::of(&c.top), None, TOKENS_PER_STEP + 1)?;
     let done = below.len() <= TOKENS_PER_STEP;
     let step = below.iter().take(TOKENS_PER_STEP).map(|((_, secret), ())| secret);
@@ -68,7 +74,12 @@ pub fn revoke_tree(txn: &mut Txn<'_>, c: &RevokeTokenTree) -> Outcome<Response> 
 pub fn revoke(txn: &mut Txn<'_>, c: &RevokeToken) -> Outcome<Response> {
     let token = with_id(txn, &c.id)?.filter(|token| token.secret_hash == c.secret_hash);
     if let Some(token) = token {
-        mirror::note_revocation(txn, token.as_issuer(), false)?;
+        let revocation = LocalRevocation {
+            token: token.as_issuer(),
+            cascade: false,
+            by: c.by.clone(),
+        };
+        mirror::note_revocation(txn, revocation)?;
         remove(txn, &token)?;
     }
     Ok(Response::Done)

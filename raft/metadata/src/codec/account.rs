@@ -11,11 +11,12 @@ messages! {
     Cluster = pb::roster::Cluster { location, url, secret_hash, version, audit, must_rejoin };
     DirectoryChange = pb::DirectoryChange { name, before, after };
     DirectoryEntry = pb::DirectoryEntry { location, id, holders, created_at_ms, deleted_at_ms };
-    Invitation = pb::roster::Invitation { location, url, secret_hash, expires_at_ms };
-    LocalRevocation = pb::LocalRevocation { token, cascade };
+    Invitation = pb::roster::Invitation { location, url, secret_hash, expires_at_ms, issuer };
+    LocalRevocation = pb::LocalRevocation { token, cascade, by };
     MirrorCursor = pb::MirrorCursor { epoch, revision, head, head_hash, copy_after };
     MirroredPage = pb::mirror_account::Page { after, rows };
     MirroredRow = pb::mirror_account::Row { key, value };
+    Revoker = pb::Revoker { token, address, certificate };
     Roster = pb::Roster {
         serial, home, default_location, requires_tokens, clusters, invitations, retired, changes_kept,
     };

@@ -4,9 +4,9 @@ use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
 use super::{
-    BeginImport, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, CreateWatch,
-    DeactivateStream, DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream,
-    RecordUsage, SetUptime,
+    BeginImport, ChangeRoster, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, CreateWatch,
+    DeactivateStream, DeactivateStreams, EndImport, ForgetRevocation, IssueToken, MirrorAccount,
+    ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount, SetUptime,
 };
 use crate::version::{Feature, Version};
 
@@ -116,6 +116,43 @@ impl CreateWatch {
             Feature::WatchTenants,
             watch.creator.is_some() || watch.is_without_deletions,
         )
+    }
+}
+
+impl RevokeToken {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::AccountActors, self.by.is_some())
+    }
+}
+
+impl RevokeTokenTree {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::AccountActors, self.by.is_some())
+    }
+}
+
+impl ForgetRevocation {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::AccountActors, self.revocation.by.is_some())
+    }
+}
+
+impl ChangeRoster {
+    pub fn fields_need(&self) -> Version {
+        self.roster.fields_need()
+    }
+}
+
+impl MirrorAccount {
+    pub fn fields_need(&self) -> Version {
+        self.roster.fields_need()
+    }
+}
+
+impl SetAccount {
+    pub fn fields_need(&self) -> Version {
+        let before = self.expected.as_ref().unwrap_or(&self.account);
+        before.roster.fields_need().max(self.account.roster.fields_need())
     }
 }
 

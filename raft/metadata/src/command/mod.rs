@@ -196,7 +196,7 @@ commands! {
     // Although members of the first version do not know it: nobody proposes it before all members are of a later release.
     SetVersion in Base => (), Response::Done => ();
     IssueToken in AccessTokens and IssueToken::fields_need => (), Response::Done => ();
-    RevokeToken in AccessTokens => (), Response::Done => ();
+    RevokeToken in AccessTokens and RevokeToken::fields_need => (), Response::Done => ();
     InstallRootToken in AccessTokens => (), Response::Done => ();
     RecordUsage in Usage and RecordUsage::fields_need => (), Response::Done => ();
     FoldUsage in Usage => (), Response::Done => ();
@@ -213,7 +213,7 @@ commands! {
     OfferStream in SpeculativeMoves => StreamletId, Response::StreamOffered(offer) => offer;
     CompleteMove in SpeculativeMoves and CompleteMove::fields_need => MoveCompleted, Response::MoveCompleted(reply) => reply;
     WithdrawOffer in SpeculativeMoves => OfferWithdrawn, Response::OfferWithdrawn(reply) => reply;
-    RevokeTokenTree in Quotas => TokensRevoked, Response::TokensRevoked(reply) => reply;
+    RevokeTokenTree in Quotas and RevokeTokenTree::fields_need => TokensRevoked, Response::TokensRevoked(reply) => reply;
     ForgetExpiredTokens in TokenCleanup => (), Response::Done => ();
     CreateBasinBy in Quotas => BasinProvisioned, Response::Basin(reply) => reply;
     CreateStreamWithin in Quotas => StreamProvisioned, Response::Stream(reply) => *reply;
@@ -244,13 +244,13 @@ commands! {
     CreateWatch in Watches and CreateWatch::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetEvents in Watches => (), Response::Done => ();
     ForgetOutboxPages in WatchTenants => (), Response::Done => ();
-    SetAccount in Locations => (), Response::Done => ();
-    ChangeRoster in Locations => (), Response::Done => ();
-    MirrorAccount in Locations => (), Response::Done => ();
+    SetAccount in Locations and SetAccount::fields_need => (), Response::Done => ();
+    ChangeRoster in Locations and ChangeRoster::fields_need => (), Response::Done => ();
+    MirrorAccount in Locations and MirrorAccount::fields_need => (), Response::Done => ();
     ReserveBasin in Locations => (), Response::Done => ();
     UpdateDirectory in Locations => (), Response::Done => ();
     CloseReservation in Locations => (), Response::Done => ();
-    ForgetRevocation in Locations => (), Response::Done => ();
+    ForgetRevocation in Locations and ForgetRevocation::fields_need => (), Response::Done => ();
     LeaveAccount in Locations => (), Response::Done => ();
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]

@@ -5,6 +5,7 @@ use std::fmt;
 use millrace_api::name::AccessTokenId;
 
 use super::Quota;
+use crate::record::account::Revoker;
 use crate::record::{AccessTokenRecord, Issuer};
 
 /// Most tokens that one [`RevokeTokenTree`] or [`ForgetExpiredTokens`] removes, besides the top of the tree.
@@ -25,6 +26,8 @@ pub struct IssueToken {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokeTokenTree {
     pub top: Issuer,
+    /// Kept on a member until the home has the revocation.
+    pub by: Option<Revoker>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,12 +49,15 @@ pub struct ForgetExpiredTokens {
 pub struct RevokeToken {
     pub id: AccessTokenId,
     pub secret_hash: [u8; 32],
+    /// As in [`RevokeTokenTree`].
+    pub by: Option<Revoker>,
 }
 
 impl fmt::Debug for RevokeToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RevokeToken")
             .field("id", &self.id)
+            .field("by", &self.by)
             .finish_non_exhaustive()
     }
 }

@@ -8,7 +8,7 @@ use millrace_api::name::{AccessTokenId, BasinName, LocationName};
 use sha2::{Digest, Sha256};
 
 use super::{BasinRecord, Issuer};
-use crate::version::Version;
+use crate::version::{Feature, Version};
 
 /// A member that is further behind copies all rows again.
 const CHANGES_KEPT: u64 = 100_000;
@@ -97,6 +97,15 @@ impl Roster {
         self.clusters.iter().find(|it| it.location == *location)
     }
 
+    /// The cluster version that its fields need.
+    pub fn fields_need(&self) -> Version {
+        if self.invitations.iter().any(|it| it.issuer.is_some()) {
+            Feature::AccountActors.since()
+        } else {
+            Version::FIRST
+        }
+    }
+
     pub fn changes_kept(&self) -> u64 {
         self.changes_kept.unwrap_or(CHANGES_KEPT).max(1)
     }
@@ -153,6 +162,8 @@ pub struct Invitation {
     pub url: String,
     pub secret_hash: SecretHash,
     pub expires_at_ms: u64,
+    /// The token that asked for it. The invitation ends with that token.
+    pub issuer: Option<Issuer>,
 }
 
 /// A position in the home's history.
@@ -237,4 +248,13 @@ pub struct Unreported {
 pub struct LocalRevocation {
     pub token: Issuer,
     pub cascade: bool,
+    pub by: Option<Revoker>,
+}
+
+/// Who made a [`LocalRevocation`], for the home's audit log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Revoker {
+    pub token: Option<AccessTokenId>,
+    pub address: Option<String>,
+    pub certificate: Option<String>,
 }

@@ -38,7 +38,7 @@ pub fn quotas() -> BoxedStrategy<Command> {
             token.issuers = issuers;
             IssueToken { token, now_ms: 0, quotas }.into()
         }),
-        1 => issuer().prop_map(|top| RevokeTokenTree { top }.into()),
+        1 => issuer().prop_map(|top| RevokeTokenTree { top, by: None }.into()),
         1 => (0u64..10_000).prop_map(|now_ms| ForgetExpiredTokens { now_ms }.into()),
         2 => (0u8..2, 1u128..9, mode(), vec(id(), 0..3), limits()).prop_map(|(b, id, mode, tokens, quotas)| {
             let create = CreateBasin { name: basin(b), id: BasinId(id), mode, ..create_basin(BasinConfig::default()) };

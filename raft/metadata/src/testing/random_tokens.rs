@@ -52,7 +52,7 @@ pub fn tokens() -> BoxedStrategy<Command> {
     prop_oneof![
         4 => (token(), 0u64..10_000).prop_map(|(token, now_ms)| IssueToken { token, now_ms, quotas: Vec::new() }.into()),
         2 => token().prop_map(|token| {
-            RevokeToken { id: token.id, secret_hash: token.secret_hash }.into()
+            RevokeToken { id: token.id, secret_hash: token.secret_hash, by: None }.into()
         }),
         1 => (token(), any::<bool>()).prop_map(|(token, first)| InstallRootToken { token, first }.into()),
     ]

@@ -230,6 +230,7 @@ fn a_local_revocation_outlasts_a_full_copy_and_covers_later_descendants() {
     sync(&home, &mut member);
     member.ok(RevokeTokenTree {
         top: leaked.as_issuer(),
+        by: None,
     });
     for number in 1..9 {
         home.ok(issue(AccessTokenRecord {
@@ -277,4 +278,36 @@ fn the_home_is_finalized_only_after_its_members() {
         }),
         "invalid"
     );
+}
+
+#[test]
+fn issuers_of_join_codes_and_actors_of_revocations_wait_for_version_6() {
+    let (leaked, by) = (numbered(0), Some(Revoker::default()));
+    for (version, is_stored) in [(Version(5), false), (VERSION_MAX, true)] {
+        let [mut home, mut member] = [0, 1].map(|side| join(Model::at(version), side));
+        home.ok(issue(leaked.clone()));
+        sync(&home, &mut member);
+        let revocation = RevokeToken {
+            by: by.clone(),
+            ..revoke(&leaked)
+        };
+        assert_eq!(Command::from(revocation.clone()).needs() <= version, is_stored);
+        let mut roster = Box::new(account(&home).roster);
+        roster.invitations.push(Invitation {
+            location: "third".parse().unwrap(),
+            url: String::new(),
+            secret_hash: ClusterSecret(2).hash(),
+            expires_at_ms: 1,
+            issuer: Some(leaked.as_issuer()),
+        });
+        let invitation = Command::from(ChangeRoster {
+            roster,
+            claims: Vec::new(),
+        });
+        assert_eq!(invitation.needs() <= version, is_stored);
+        if is_stored {
+            member.ok(revocation);
+            assert_eq!(member.view().local_revocations(1).unwrap()[0].by, by);
+        }
+    }
 }

@@ -20,7 +20,10 @@ fn child(of: &AccessTokenRecord, id: &str, secret: u8) -> AccessTokenRecord {
 }
 
 fn tree(top: &AccessTokenRecord) -> RevokeTokenTree {
-    RevokeTokenTree { top: top.as_issuer() }
+    RevokeTokenTree {
+        top: top.as_issuer(),
+        by: None,
+    }
 }
 
 fn quota(id: &str, most: u64) -> Vec<Quota> {

@@ -38,6 +38,7 @@ pub fn revoke(token: &AccessTokenRecord) -> RevokeToken {
     RevokeToken {
         id: token.id.clone(),
         secret_hash: token.secret_hash,
+        by: None,
     }
 }
 

@@ -186,6 +186,14 @@ impl CellClock {
             .map_or_else(|| self.own_for_now_ms(), |middle| middle.later_ms)
     }
 
+    /// The time by which tokens, links and join codes expire: the cluster's, or this node's until it has heard that.
+    pub fn time_for_expiry(&self) -> u64 {
+        match self.earlier_ms() {
+            Some(_) => self.later_ms(),
+            None => self.ambient.now_ms(),
+        }
+    }
+
     /// The time from which a TTL is counted: [`CellClock::later_ms`], or later if that may have arrived late.
     pub fn ttl_start_ms(&self) -> u64 {
         self.own_if_ahead(self.later_ms(), TTL_LEAD_MAX_MS)

@@ -183,8 +183,9 @@ pub static ACCOUNT_DETACHED: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
-/// This cluster refuses all clients: it was removed from its account, or `home-grace` has passed.
-pub static ACCOUNT_LOST: Rule = rule("account_lost", Level::ERROR, 0, Unready::Never, Status::Degraded);
+/// This cluster refuses all clients: it was removed from its account, `home-grace` has passed, or it cannot check the
+/// tokens that the account requires.
+pub static ACCOUNT_LOST: Rule = rule("account_lost", Level::ERROR, 0, Unready::Always, Status::Degraded);
 /// This cluster has a basin whose name belongs to another location.
 pub static BASIN_DISOWNED: Rule = rule("basin_disowned", Level::ERROR, 10, Unready::Never, Status::Remark);
 /// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.

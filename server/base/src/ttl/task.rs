@@ -20,6 +20,7 @@ use super::state::RELAY_AFTER_MS;
 use super::{Availability, Awaited, LivingNode, Ttls, renewal_due_ms};
 use crate::env::Env;
 use crate::lifecycle::Lifecycle;
+use crate::runner::TaskHealth;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Background renewals per tick. The rest waits, so that requests' commands are not queued behind it.
@@ -44,6 +45,7 @@ impl TtlTask {
         lifecycle: Lifecycle,
         in_cluster: bool,
         availability: impl Fn() -> Availability,
+        health: TaskHealth,
     ) {
         let Self { ttls, mut queue } = self;
         let batches = stream::poll_fn(move |cx| queue.poll_recv(cx)).ready_chunks(BULK_STREAMS_MAX);
@@ -69,6 +71,7 @@ impl TtlTask {
             loop {
                 sleep(TICK).await;
                 let renewed = ttls.renew_due().await;
+                health.record(0, renewed.as_ref().err());
                 if std::mem::replace(&mut was_ok, renewed.is_ok())
                     && let Err(error) = renewed
                 {

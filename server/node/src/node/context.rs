@@ -48,6 +48,7 @@ pub(crate) struct NodeContext {
     pub clusters: Arc<Clusters>,
     pub lifecycle: Lifecycle,
     pub traffic: Traffic,
+    pub runner: TaskRunner,
     pub(super) stop: Stops,
 }
 
@@ -89,6 +90,7 @@ impl<'a> Components<'a> {
             context.lifecycle.clone(),
             context.in_cluster,
             availability,
+            context.runner.health("ttl"),
         ));
         let frontend = Arc::new(Frontend::new(ServiceParts {
             env: env.clone(),
@@ -123,7 +125,7 @@ impl<'a> Components<'a> {
             tracer,
             usage,
             backups,
-            runner: TaskRunner::new(env.clone(), context.stop.tasks.child_token()),
+            runner: context.runner.clone(),
         })
     }
 }

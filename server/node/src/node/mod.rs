@@ -263,6 +263,7 @@ impl Node {
         );
         let context = NodeContext {
             clusters: Arc::new(clusters),
+            runner: TaskRunner::new(env.clone(), stop.tasks.child_token()),
             shared_settings: shared_settings::new(&config, init_text.as_deref(), meta.clone()),
             config,
             node: membership.node(),

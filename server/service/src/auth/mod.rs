@@ -28,7 +28,7 @@ pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
 pub use self::revocation::Revocation;
 pub use self::secret::Secret;
 pub use self::tokens::missing;
-pub use self::tokens::{Ending, Tokens, now_ms};
+pub use self::tokens::{Ending, Tokens};
 pub(crate) use self::tokens::{Guest, turned_on};
 
 /// Whether callers have to show a token.

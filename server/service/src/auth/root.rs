@@ -227,6 +227,7 @@ mod tests {
         meta.propose(RevokeToken {
             id,
             secret_hash: first.hash(),
+            by: None,
         })
         .await
         .unwrap();
@@ -276,7 +277,13 @@ mod tests {
 
         let id = AccessTokenId::new(ID).unwrap();
         let secret_hash = b.hash();
-        meta.propose(RevokeToken { id, secret_hash }).await.unwrap();
+        meta.propose(RevokeToken {
+            id,
+            secret_hash,
+            by: None,
+        })
+        .await
+        .unwrap();
         start("one", &b).await.unwrap();
         start("two", &b).await.unwrap();
         assert!(!is_valid(&a) && !is_valid(&b));

@@ -166,7 +166,7 @@ impl Tokens {
         };
         // A link often expires together with its token.
         let refusal = || {
-            if link.expires_at_ms <= now_ms(&self.env, &self.clock) {
+            if link.expires_at_ms <= self.clock.time_for_expiry() {
                 link::expired()
             } else {
                 link::invalid()
@@ -223,7 +223,7 @@ impl Tokens {
 
     /// The error for a token that is not valid.
     fn refusal(&self, expires_ms: Option<u64>) -> ServiceError {
-        if expires_ms.is_some_and(|at| at <= now_ms(&self.env, &self.clock)) {
+        if expires_ms.is_some_and(|at| at <= self.clock.time_for_expiry()) {
             ServiceError::new(
                 ErrorCode::Authn,
                 "the access token has expired; request a new one",
@@ -245,12 +245,12 @@ impl Tokens {
     ) -> Result<Option<AccessTokenRecord>, ServiceError> {
         let found = found
             .map_err(|error| ServiceError::new(ErrorCode::Storage, MetaError::from(error).to_string()))?;
-        let now_ms = now_ms(&self.env, &self.clock);
+        let now_ms = self.clock.time_for_expiry();
         Ok(found.filter(|token| !token.is_over(now_ms)))
     }
 
     pub(super) fn has_expired(&self, token: &AccessTokenRecord) -> bool {
-        token.is_over(now_ms(&self.env, &self.clock))
+        token.is_over(self.clock.time_for_expiry())
     }
 
     fn is_current(&self) -> bool {
@@ -422,14 +422,6 @@ impl Future for Ending {
             return Pin::new(&mut waiting.also).poll(cx);
         }
         Poll::Ready(waiting.in_use.why.get().cloned().unwrap_or_else(unknown))
-    }
-}
-
-/// The time by which tokens expire: that of the cell, or of this node before it has heard that.
-pub fn now_ms(env: &Env, clock: &CellClock) -> u64 {
-    match clock.earlier_ms() {
-        Some(_) => clock.later_ms(),
-        None => env.now_ms(),
     }
 }
 

@@ -105,7 +105,7 @@ impl Clusters {
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
-        crate::auth::now_ms(&self.env, &self.clock)
+        self.clock.time_for_expiry()
     }
 
     /// Refuses all requests if this cluster's tokens and names can no longer be trusted.

@@ -13,7 +13,7 @@ use millrace_server_base::usage::counter::Counter;
 use super::quotas::too_early;
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
-use crate::auth::{ISSUERS_MAX, now_ms};
+use crate::auth::ISSUERS_MAX;
 use crate::context::RequestContext;
 
 impl Frontend {
@@ -34,7 +34,10 @@ impl Frontend {
         let mut revoked = 0;
         for top in self.tops(&id, |token| ctx.caller.sees(token).is_some()).await? {
             loop {
-                let command = RevokeTokenTree { top: top.clone() };
+                let command = RevokeTokenTree {
+                    top: top.clone(),
+                    by: None,
+                };
                 let step = match self.propose(ctx, command, audited).await {
                     Ok(step) => step,
                     Err(error) if revoked == 0 => return Err(change_error(&error)),
@@ -64,7 +67,7 @@ impl Frontend {
                 format!("access token {id:?} does not exist, and no token lists it among its issuers");
             ServiceError::new(ErrorCode::AccessTokenNotFound, message)
         };
-        let now_ms = now_ms(&self.env, &self.clock);
+        let now_ms = self.clock.time_for_expiry();
         let found = self.meta.state().at_once(|state| state.access_token(id));
         let valid = match found.map_err(|error| read_error(&error.into()))? {
             Some(token) if token.is_over(now_ms) => None,

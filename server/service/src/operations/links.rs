@@ -36,6 +36,6 @@ impl Frontend {
 
     /// The time by which links expire, as tokens do.
     pub(crate) fn link_time_ms(&self) -> u64 {
-        crate::auth::now_ms(&self.env, &self.clock)
+        self.clock.time_for_expiry()
     }
 }

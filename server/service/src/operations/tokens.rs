@@ -14,7 +14,7 @@ use super::basins::page_limit;
 use super::types::{ListRequest, Page};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
-use crate::auth::{NewToken, Secret, now_ms};
+use crate::auth::{NewToken, Secret};
 use crate::context::RequestContext;
 
 /// Tokens that a list reads before other requests get the thread.
@@ -24,7 +24,7 @@ impl Frontend {
     /// Issues the token, and returns its secret, which nobody can learn later.
     pub async fn issue_token(&self, ctx: &RequestContext, token: NewToken) -> Result<Secret, ServiceError> {
         self.admit()?;
-        let now_ms = now_ms(&self.env, &self.clock);
+        let now_ms = self.clock.time_for_expiry();
         if token
             .expires_at
             .as_ref()
@@ -96,7 +96,7 @@ impl Frontend {
                 has_more: false,
             });
         };
-        let (now_ms, limit) = (now_ms(&self.env, &self.clock), page_limit(request.limit));
+        let (now_ms, limit) = (self.clock.time_for_expiry(), page_limit(request.limit));
         loop {
             let step = self
                 .meta
@@ -123,7 +123,7 @@ impl Frontend {
     pub async fn revoke_token(&self, ctx: &RequestContext, id: AccessTokenId) -> Result<(), ServiceError> {
         self.admit()?;
         self.linearize().await?;
-        let now_ms = now_ms(&self.env, &self.clock);
+        let now_ms = self.clock.time_for_expiry();
         let found = self.meta.state().at_once(|state| state.access_token(&id));
         let found = found.map_err(|error| read_error(&error.into()))?;
         let meant = found.filter(|token| !token.is_over(now_ms) && ctx.caller.sees(token).is_some());
@@ -133,7 +133,11 @@ impl Frontend {
         };
         let subject = Subject::access_token(&id);
         let noted = |_: &_| Some((Operation::RevokeAccessToken, subject));
-        let command = RevokeToken { id, secret_hash };
+        let command = RevokeToken {
+            id,
+            secret_hash,
+            by: None,
+        };
         let revoked = self.propose(ctx, command, noted).await;
         revoked.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::RevokeAccessToken);

@@ -51,6 +51,7 @@ impl Frontend {
             url,
             secret_hash: secret.hash(),
             expires_at_ms: now_ms + CODE_LIFETIME_MS,
+            issuer: None,
         };
         let edit =
             |roster: &mut Roster| add_invitation(roster, invitation.clone(), home_url.as_deref(), now_ms);

@@ -126,13 +126,20 @@ impl Frontend {
 
     pub(super) async fn revoke_for_member(
         &self,
-        LocalRevocation { token, cascade }: LocalRevocation,
+        LocalRevocation { token, cascade, .. }: LocalRevocation,
     ) -> Result<(), ServiceError> {
         let (ctx, failed) = (RequestContext::internal(), |error| change_error(&error));
         self.latest_home().await?;
         if cascade {
             while !self
-                .propose(ctx, RevokeTokenTree { top: token.clone() }, audited)
+                .propose(
+                    ctx,
+                    RevokeTokenTree {
+                        top: token.clone(),
+                        by: None,
+                    },
+                    audited,
+                )
                 .await
                 .map_err(failed)?
                 .done
@@ -150,6 +157,7 @@ impl Frontend {
                 RevokeToken {
                     id: found.id,
                     secret_hash: found.secret_hash,
+                    by: None,
                 },
                 noted,
             )

@@ -1,7 +1,7 @@
 //! Runs background tasks in rounds, and reports each one's last success, backlog and failures.
 //!
-//! A task keeps its own interval, also after a failure, and decides in each round which [share](crate::share) is this
-//! node's. A round with nothing to do succeeds.
+//! A task keeps its own interval, also after a failure, and decides in each round which share is this
+//! node's. A round with nothing to do succeeds. A task that is driven by events instead reports through [`TaskHealth`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,13 +11,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use millrace_server_base::env::Env;
-use millrace_server_base::metrics::{Registry, Samples};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::env::Env;
+use crate::metrics::{Registry, Samples};
 
 /// A task counts as failing when consecutive failed rounds span this long, which an election should not cause.
 const FAILING_AFTER: Duration = Duration::from_secs(10);
@@ -97,6 +98,28 @@ pub struct TaskRunner {
     statuses: Arc<Mutex<BTreeMap<&'static str, Status>>>,
 }
 
+/// Where a task with its own loop reports its outcomes. The default reports nowhere.
+#[derive(Clone, Default)]
+pub struct TaskHealth(Option<(TaskRunner, &'static str)>);
+
+impl TaskHealth {
+    /// Counts as one round. The caller logs the error.
+    pub fn record(&self, backlog: usize, error: Option<impl Display>) {
+        let Some((runner, task)) = &self.0 else { return };
+        let round = Round::default();
+        match error {
+            Some(error) => round.fail(backlog, error),
+            None => round.postpone(backlog),
+        }
+        runner.record(task, round, Ok(()));
+    }
+
+    /// The task has nothing to do on this node, which also ends an earlier failure.
+    pub fn idle(&self) {
+        self.record(0, None::<Infallible>);
+    }
+}
+
 impl TaskRunner {
     pub fn new(env: Env, stop: CancellationToken) -> Self {
         Self {
@@ -121,6 +144,12 @@ impl TaskRunner {
         tasks.spawn(self.running.track_future(async move {
             runner.stop.run_until_cancelled(runner.run(task)).await;
         }));
+    }
+
+    /// For a task that this does not run. Its metrics exist at once.
+    pub fn health(&self, task: &'static str) -> TaskHealth {
+        self.statuses.lock().entry(task).or_default();
+        TaskHealth(Some((self.clone(), task)))
     }
 
     /// Runs the task until the future is dropped.
@@ -250,5 +279,18 @@ mod tests {
         assert!(runner.failing()[0].2.contains("a day ago"));
         stop.cancel();
         tasks.join_all().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_with_its_own_loop_is_failing_by_the_same_rule() {
+        let runner = TaskRunner::new(Env::system(), CancellationToken::new());
+        let health = runner.health("own");
+        health.record(2, Some("denied"));
+        assert_eq!(runner.failing(), []);
+        sleep(FAILING_AFTER).await;
+        health.record(2, Some("denied"));
+        assert_eq!(runner.failing(), [(0, "own", "denied".to_owned())]);
+        health.idle();
+        assert_eq!(runner.failing(), []);
     }
 }
