@@ -12,7 +12,7 @@ use millrace_server::admin::endpoint::reachable;
 use millrace_server::admin::location::{change, status};
 use millrace_server::output;
 use millrace_server_node::data_dir::{create_private, socket_in};
-use millrace_server_service::operations::account::{AccountStatus, LocationAction};
+use millrace_server_service::account::{AccountStatus, LocationAction};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 

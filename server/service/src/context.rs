@@ -1,6 +1,7 @@
 //! What every layer needs to know about a request.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 
 use http::Extensions;
@@ -9,12 +10,13 @@ use millrace_api::id::StreamId;
 use millrace_api::name::AccessTokenId;
 use millrace_server_base::memory::Client;
 use millrace_server_base::traces::TraceParent;
+use millrace_server_base::ttl::Hold;
+use parking_lot::Mutex;
+use serde::{Serialize, Serializer};
 
-use crate::access::ConnectionUser;
-use crate::audit::Actor;
 use crate::auth::{Caller, Revocation};
 use crate::cipher::RequestKey;
-use crate::operations::RequestHolds;
+use crate::connection_user::ConnectionUser;
 use crate::traffic::Exchange;
 
 /// The listener creates it and puts it into the request's extensions. [`crate::access`] adds the caller and what the
@@ -37,6 +39,35 @@ pub struct RequestContext {
     pub(crate) stream_config: Option<Arc<Named<StreamConfig>>>,
     /// Keeps the request's streams from expiring. `None` for the node's own requests.
     pub(crate) holds: Option<Arc<RequestHolds>>,
+}
+
+/// The streams with a TTL that one request uses.
+#[derive(Default)]
+pub(crate) struct RequestHolds {
+    pub has_arrived: AtomicBool,
+    pub holds: Mutex<Vec<Hold>>,
+}
+
+/// Who sent a request, as far as that is known. Empty for what nobody asked for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Actor {
+    /// The id of the caller's token, if they showed a valid one.
+    #[serde(rename = "by", skip_serializing_if = "Option::is_none")]
+    pub token: Option<AccessTokenId>,
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "address")]
+    pub address: Option<SocketAddr>,
+    /// The SHA-256 fingerprint of an operator's certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Box<str>>,
+}
+
+fn address<S: Serializer>(address: &Option<SocketAddr>, to: S) -> Result<S::Ok, S::Error> {
+    match address {
+        // Connections to the socket in the data directory have no address.
+        Some(address) if address.ip().is_unspecified() => to.serialize_str("local"),
+        Some(address) => to.collect_str(&SocketAddr::new(address.ip().to_canonical(), address.port())),
+        None => to.serialize_none(),
+    }
 }
 
 impl RequestContext {

@@ -10,7 +10,7 @@ use http::Method;
 use millrace_api::name::LocationName;
 use millrace_api::{json, printable, text};
 use millrace_server_base::env::Env;
-use millrace_server_service::operations::account::{
+use millrace_server_service::account::{
     AccountStatus, LocationAction, LocationRequest, LocationResponse, LocationStatus,
 };
 use url::{Host, Url};

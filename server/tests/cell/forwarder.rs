@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use millrace_jepsen::live::ports::Ports;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{AuthMode, Settings};
+use millrace_server_service::account::{LocationAction, LocationRequest, LocationResponse};
 use millrace_server_service::context::RequestContext;
-use millrace_server_service::operations::account::{LocationAction, LocationRequest, LocationResponse};
 
 use super::thread::NodeThread;
 use super::{PATIENCE, free_ports, settings};
@@ -99,6 +99,7 @@ fn change(node: &NodeThread, action: LocationAction, requires_tokens: bool) -> L
     };
     let changed = node.call(async move |frontend| {
         frontend
+            .accounts
             .change_locations(RequestContext::internal(), request, requires_tokens)
             .await
     });

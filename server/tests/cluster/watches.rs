@@ -5,6 +5,7 @@ use millrace_api::id::StreamId;
 use millrace_api::json::WatchSpec;
 use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream};
 use millrace_metadata::record::DurableSettings;
+use millrace_server_service::watches::Watches;
 
 use crate::cell::{Cell, eventually, internal, stream};
 
@@ -13,7 +14,7 @@ async fn a_list_uses_flushed_tails_but_fails_if_only_the_silent_owner_knows_whet
     let cell = Cell::start().await;
     cell.finalize().await;
     let (names, watch) = (cell.stream_per_owner().await, stream("the-watch"));
-    let created = cell.node(0).ensure_watch(
+    let created = Watches::of(cell.node(0)).ensure(
         internal(),
         &cell.basin,
         watch.clone(),
@@ -24,9 +25,8 @@ async fn a_list_uses_flushed_tails_but_fails_if_only_the_silent_owner_knows_whet
     let near = eventually("the watch is active", async || cell.owner(0, &watch)).await;
     let far = (near + 1) % 3;
     let listed = async || {
-        let page = cell
-            .node(near)
-            .list_watched(internal(), &cell.basin, &watch, Default::default(), None);
+        let page =
+            Watches::of(cell.node(near)).list(internal(), &cell.basin, &watch, Default::default(), None);
         page.await
             .map(|page| Vec::from_iter(page.streams.into_iter().map(|it| it.stream)))
     };

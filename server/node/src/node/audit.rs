@@ -10,7 +10,8 @@ use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
 use millrace_server_base::shared_settings::Keep;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
-use millrace_server_service::audit::{Actor, Audit, AuditError, Run, Subject, Writer};
+use millrace_server_service::audit::{Actor, Audit, Run, Subject};
+use millrace_server_service::audit_writer::{AuditError, Writer};
 use millrace_server_service::operations::Frontend;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -136,7 +137,7 @@ pub(super) fn new(context: &NodeContext, security: Option<&Follower>) -> (Audit,
     let Some(basin) = basin else {
         return (Audit::default(), None);
     };
-    let (audit, writer) = Audit::new(basin.clone(), context.node, context.env.clone());
+    let (audit, writer) = Writer::new(basin.clone(), context.node, context.env.clone());
     let obstacle = Arc::new(Mutex::new(Some("the audit log is not created yet".to_owned())));
     let log = PendingLog {
         basin,

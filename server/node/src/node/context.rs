@@ -21,6 +21,7 @@ use millrace_server_service::audit::Audit;
 use millrace_server_service::clusters::Clusters;
 use millrace_server_service::operations::{Frontend, ServiceParts};
 use millrace_server_service::traffic::Traffic;
+use millrace_server_service::watches::WatchStats;
 use millrace_server_stores::holds::Holds;
 use millrace_server_stores::stores::Stores;
 use tokio::task::JoinSet;
@@ -60,6 +61,7 @@ pub(super) struct Components<'a> {
     pub frontend: Arc<Frontend>,
     pub tracer: Tracer,
     pub usage: Usage,
+    pub watch_stats: WatchStats,
     pub backups: Backups,
     pub runner: TaskRunner,
 }
@@ -124,6 +126,7 @@ impl<'a> Components<'a> {
             frontend,
             tracer,
             usage,
+            watch_stats: WatchStats::default(),
             backups,
             runner: context.runner.clone(),
         })

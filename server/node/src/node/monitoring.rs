@@ -45,8 +45,7 @@ impl Components<'_> {
         frontend.limits().register(&mut registry);
         frontend.deletions.register(&mut registry);
         frontend.ttls.register(&mut registry);
-        frontend
-            .watch_stats
+        self.watch_stats
             .register(&context.meta, &context.channels, &mut registry);
         context.clusters.register(&mut registry);
         context.traffic.register(&mut registry);
@@ -85,7 +84,7 @@ impl Components<'_> {
             space: context.space.clone(),
             limits: frontend.limits().clone(),
             backups: self.backups.clone(),
-            watches: frontend.watch_stats.clone(),
+            watches: self.watch_stats.clone(),
             clusters: context.clusters.clone(),
             tasks: self.runner.clone(),
         };

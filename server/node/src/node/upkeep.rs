@@ -24,7 +24,7 @@ use millrace_server_segments::compactor::Compactor;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::Chains;
 use millrace_server_service::auth::Auth;
-use millrace_server_service::operations::watches::Publisher;
+use millrace_server_service::watches::Publisher;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -79,6 +79,7 @@ impl Components<'_> {
         let (publisher, stop) = (
             Publisher::new(
                 self.frontend.clone(),
+                self.watch_stats.clone(),
                 self.context.config.memory.buffers.event_bytes as usize,
             ),
             self.context.stop.tasks.clone(),
@@ -93,7 +94,7 @@ impl Components<'_> {
     pub fn keep_account(&self, auth: Auth, tasks: &mut JoinSet<()>) {
         let (frontend, stop) = (self.frontend.clone(), self.context.stop.tasks.clone());
         tasks.spawn(async move {
-            stop.run_until_cancelled(frontend.keep_account(auth)).await;
+            stop.run_until_cancelled(frontend.accounts.run(auth)).await;
         });
     }
 

@@ -11,7 +11,8 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::patience::MayPass;
 use millrace_server_base::shared_settings::{Keep, SharedSettings};
-use millrace_server_service::audit::{self, Audit};
+use millrace_server_service::audit::Audit;
+use millrace_server_service::audit_writer::{self, Writer};
 use millrace_server_service::auth::Tokens;
 use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
@@ -152,7 +153,7 @@ impl Auditing {
         // Read again for each attempt, because a voter may have declared a longer time meanwhile.
         let wanted = read();
         if wanted.is_some()
-            && let Err(error) = audit::configure(&self.frontend, basin, wanted).await
+            && let Err(error) = audit_writer::configure(&self.frontend, basin, wanted).await
         {
             if error.may_pass() {
                 return INTERVAL;
@@ -173,7 +174,7 @@ impl Auditing {
         };
         let mut next = Audit::default();
         if let Some(basin) = &wanted {
-            let (audit, writer) = Audit::new(basin.clone(), self.policy.meta.node(), self.env.clone());
+            let (audit, writer) = Writer::new(basin.clone(), self.policy.meta.node(), self.env.clone());
             self.retention = self.policy.audit_retention(&self.settings).unwrap_or_default();
             if let Err(error) = writer.prepare(&self.frontend, self.retention).await {
                 tracing::error!(%error, "failed to open the cluster's audit log; will retry");

@@ -6,14 +6,15 @@ use http::request::Parts;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
+use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{Access, Entrance, User};
+use crate::account::{AccountStatus, LocationRequest, LocationResponse};
 use crate::audit::Subject;
 use crate::auth::root;
-use crate::clusters::{Clusters, PeerCall, PeerError, Sender, unavailable};
+use crate::clusters::{Clusters, Encoded, PeerCall, PeerError, Sender, unavailable};
 use crate::context::RequestContext;
-use crate::operations::account::{AccountStatus, LocationRequest, LocationResponse};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -31,15 +32,62 @@ impl Entrance {
         Ok(sender)
     }
 
+    /// Returns the JSON of a `Result`.
     pub async fn answer_peer(&self, sender: &Sender, call: PeerCall) -> Vec<u8> {
-        self.frontend.answer_peer(sender, call).await
+        let (frontend, accounts) = (&self.frontend, &self.frontend.accounts);
+        match call {
+            PeerCall::Poll { cursor, wait_ms } => reply(
+                accounts
+                    .answer_poll(sender, &cursor.0, Duration::from_millis(wait_ms))
+                    .await
+                    .map(Encoded),
+            ),
+            PeerCall::Enroll(enrollment) => reply(accounts.enroll(sender, enrollment).await),
+            _ if sender.is_invited => {
+                reply::<()>(Err(PeerError::Rejected("a join code only allows joining".into())))
+            }
+            PeerCall::Status => reply(accounts.own_status().await),
+            PeerCall::Reconcile { location, names } => reply(accounts.reconcile(&location, names).await),
+            PeerCall::Inspect(entries) => reply(accounts.inspect_basins(entries).await),
+            PeerCall::Revoke(revocation) => reply(accounts.revoke_for_member(revocation.0).await),
+            PeerCall::Leave => reply(accounts.release_member(sender).await),
+            PeerCall::Reserve {
+                name,
+                location,
+                holders,
+            } => reply(
+                accounts
+                    .reserve(&sender.location, name, location, holders)
+                    .await
+                    .map(Encoded),
+            ),
+            PeerCall::Create { create, by, address } => reply(
+                accounts
+                    .create_for_peer(&RequestContext::on_behalf_of(by, address), create.0)
+                    .await
+                    .map(Encoded),
+            ),
+            PeerCall::Usage {
+                set,
+                asked,
+                basins,
+                totals,
+            } => reply(frontend.cluster_usage(set, asked, &basins, totals).await),
+            PeerCall::BasinUsage { basin, set, asked } => {
+                reply(frontend.cluster_basin_usage(&basin, set, asked).await)
+            }
+        }
     }
+}
+
+fn reply<T: Serialize>(result: Result<T, impl Into<PeerError>>) -> Vec<u8> {
+    serde_json::to_vec(&result.map_err(Into::<PeerError>::into)).expect("replies have a JSON form")
 }
 
 impl Access {
     pub async fn account_status(&self) -> Result<AccountStatus, ServiceError> {
         self.see_cell()?;
-        self.frontend.account_status().await
+        self.frontend.accounts.account_status().await
     }
 
     pub fn may_change_locations(&self) -> Result<(), ServiceError> {
@@ -77,7 +125,10 @@ impl Access {
             let Self {
                 frontend, ctx, _open, ..
             } = access;
-            frontend.change_locations(&ctx, request, requires_tokens).await
+            frontend
+                .accounts
+                .change_locations(&ctx, request, requires_tokens)
+                .await
         });
         change.await.map_err(|_| unavailable("this node is stopping"))?
     }
@@ -87,7 +138,7 @@ impl Access {
         let is_member = self.frontend.clusters.account()?.is_some_and(|it| it.is_member());
         Ok(is_member
             && !matches!(
-                timeout(REPORT_TIMEOUT, self.frontend.report_revocations()).await,
+                timeout(REPORT_TIMEOUT, self.frontend.accounts.report_revocations()).await,
                 Ok(Ok(()))
             ))
     }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::{Access, Entrance};
 use crate::auth::link::{self, Link};
+use crate::ending::link_expired;
 
 const LIFETIME_DEFAULT_MS: u64 = 3_600_000;
 /// The end of the year 9999, after which RFC 3339 has no times.
@@ -108,7 +109,7 @@ impl Entrance {
             let caller = self.auth.link_holder(&link).await?;
             let left_ms = link.expires_at_ms.saturating_sub(self.frontend.link_time_ms());
             if left_ms == 0 && !planted(Bug::LinkForEver) {
-                return Err(link::expired());
+                return Err(link_expired());
             }
             let access = Access {
                 link_deadline: Some(Instant::now() + Duration::from_millis(left_ms.min(EXPIRY_MAX_MS))),

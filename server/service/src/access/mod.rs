@@ -5,12 +5,12 @@
 //!                                        Access: what may they see of the answer?     ◄─┘
 //! ```
 //!
-//! Each method does what that of [`Frontend`] with its name does. Without tokens there is nothing to it.
+//! Each method does what that of [`Frontend`], [`Accounts`](crate::account::Accounts) or [`Watches`](crate::watches::Watches) with its
+//! name does. Without tokens there is nothing to it.
 
 mod account;
 mod ahead;
 mod clusters;
-mod connection;
 mod durable;
 mod entrance;
 mod import;
@@ -29,9 +29,9 @@ use millrace_metadata::record::account::Account;
 use tokio::time::Instant;
 
 pub use self::ahead::AppendGate;
-pub use self::connection::{ConnectionUser, User};
 pub use self::entrance::Entrance;
 pub use self::links::{LinkExpiry, ReadLink, link_basin};
+pub use crate::connection_user::{ConnectionUser, User};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Held;
 
@@ -73,12 +73,16 @@ impl Access {
 
     /// Resolves when the caller's token or read link is not valid any more.
     pub fn ending(&self) -> Ending {
-        let of_guest = if self.has_token() {
-            None
-        } else {
-            self.frontend.clusters.guest_ending()
-        };
-        self.ctx.caller.ending().or(of_guest).or_at(self.link_deadline)
+        let ending = self.ctx.caller.ending().or_at(self.link_deadline);
+        match self
+            .frontend
+            .clusters
+            .guest_signal()
+            .filter(|_| !self.has_token())
+        {
+            Some(signal) => ending.or(&signal),
+            None => ending,
+        }
     }
 
     /// Resolves when draining begins. Cancel safe.

@@ -93,8 +93,8 @@ impl Access {
             .transpose()?
         {
             Some(watch) => {
-                self.frontend
-                    .create_watch(&self.ctx, basin, whole, request, watch)
+                self.watches()
+                    .create(&self.ctx, basin, whole, request, watch)
                     .await
             }
             None => {

@@ -17,7 +17,7 @@ use super::Access;
 use crate::audit::{Detail, Subject};
 use crate::operations::page_limit;
 use crate::operations::types::ListRequest;
-use crate::operations::watches::LISTED_BYTES;
+use crate::watches::{LISTED_BYTES, Watches};
 
 /// An estimate of the memory for a listed stream while the page waits for owners.
 const ITEM_BYTES: usize = 1024;
@@ -25,6 +25,10 @@ const ITEM_BYTES: usize = 1024;
 const RATE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Access {
+    pub(super) fn watches(&self) -> Watches<'_> {
+        Watches::of(&self.frontend)
+    }
+
     /// Returns the watch with the caller's automatic prefix, which `name` has already.
     pub(super) fn authorize_watch(
         &self,
@@ -80,7 +84,7 @@ impl Access {
         tags: &mut Tags,
     ) -> Result<(), ServiceError> {
         let scope_len = self.creator().scope_len as usize;
-        if scope_len > 0 && self.frontend.has_wider_watch(basin, name, scope_len).await? {
+        if scope_len > 0 && self.watches().has_wider(basin, name, scope_len).await? {
             let tag = Tags::of(id).own;
             tags.inherited.insert(0, InheritedTag { through: 0, tag });
         }
@@ -118,8 +122,8 @@ impl Access {
             .responses()
             .lease_now(page_limit(request.limit) * ITEM_BYTES)?;
         let page = self
-            .frontend
-            .list_watched(&self.ctx, basin, &whole, request, limited.as_ref())
+            .watches()
+            .list(&self.ctx, basin, &whole, request, limited.as_ref())
             .await;
         page.map_err(|error| self.redact_error(error))
     }

@@ -1,36 +1,14 @@
 //! What a record of the audit says.
 
-use std::net::SocketAddr;
-
 use millrace_api::access::{Expiry, Operation, Scope};
 use millrace_api::json::{Rfc3339, WatchSpec};
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_api::position::SeqNum;
-use millrace_metadata::command::Outcome;
+use millrace_metadata::command::{Outcome, TokensRevoked};
 use millrace_metadata::query::AccessTokenRecord;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
-/// Who sent a request, as far as that is known. Empty for what nobody asked for.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Actor {
-    /// The id of the caller's token, if they showed a valid one.
-    #[serde(rename = "by", skip_serializing_if = "Option::is_none")]
-    pub token: Option<AccessTokenId>,
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "address")]
-    pub address: Option<SocketAddr>,
-    /// The SHA-256 fingerprint of an operator's certificate.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub certificate: Option<Box<str>>,
-}
-
-fn address<S: Serializer>(address: &Option<SocketAddr>, to: S) -> Result<S::Ok, S::Error> {
-    match address {
-        // Connections to the socket in the data directory have no address.
-        Some(address) if address.ip().is_unspecified() => to.serialize_str("local"),
-        Some(address) => to.collect_str(&SocketAddr::new(address.ip().to_canonical(), address.port())),
-        None => to.serialize_none(),
-    }
-}
+use crate::context::Actor;
 
 /// What an operation was about. Names of streams are whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -122,6 +100,12 @@ impl Subject {
         })
     }
 
+    /// One event for each token of a step of a cascade.
+    pub(crate) fn revoked(step: &TokensRevoked) -> Vec<(Operation, Self)> {
+        let event = |id| (Operation::RevokeAccessToken, Self::access_token(id));
+        step.ids.iter().map(event).collect()
+    }
+
     pub fn with(self, detail: Detail) -> Self {
         Self {
             detail: Some(Box::new(detail)),
@@ -144,7 +128,7 @@ impl Subject {
 
 /// Who asked for what.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Action {
+pub(crate) struct Action {
     #[serde(flatten)]
     pub by: Actor,
     /// An [`Operation`], or an operator's command.
@@ -156,7 +140,7 @@ pub(super) struct Action {
 
 /// The body of a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Event {
+pub(crate) struct Event {
     pub at: Rfc3339,
     pub node: u64,
     #[serde(flatten)]

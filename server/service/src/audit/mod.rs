@@ -17,7 +17,6 @@ mod run;
 mod sampling;
 #[cfg(test)]
 mod tests;
-mod writer;
 
 use std::sync::Arc;
 
@@ -39,17 +38,17 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 pub use self::entry::Entry;
-use self::event::{Action, Event};
-pub use self::event::{Actor, Detail, Subject};
+use self::event::Action;
+pub(crate) use self::event::Event;
+pub use self::event::{Detail, Subject};
 use self::room::{Place, Room};
 pub use self::run::Run;
 use self::sampling::Sampling;
-pub(crate) use self::writer::batches;
-pub use self::writer::{AuditError, Writer, configure};
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 
 use crate::auth::Commands;
+pub use crate::context::Actor;
 use crate::context::RequestContext;
 
 /// Changes that wait to be written, and those other than trims that are under way.
@@ -77,20 +76,22 @@ struct Shared {
     left_out: Mutex<u64>,
 }
 
-struct Queued {
+pub(crate) type Queue = mpsc::UnboundedReceiver<Queued>;
+
+pub(crate) struct Queued {
     /// `None` only waits for the events before it.
-    event: Option<Event>,
-    written: Option<oneshot::Sender<()>>,
+    pub event: Option<Event>,
+    pub written: Option<oneshot::Sender<()>>,
     _place: Option<Place>,
     _pending: TaskTrackerToken,
 }
 
 impl Audit {
-    /// An audit in this basin, and who writes it.
-    pub fn new(basin: BasinName, node: NodeId, env: Env) -> (Self, Writer) {
+    /// An audit in this basin, and the events that are to be written there.
+    pub(crate) fn new(basin: BasinName, node: NodeId, env: Env) -> (Self, Queue) {
         let (queue, events) = mpsc::unbounded_channel();
         let audit = Self(Arc::new(ArcSwapOption::from_pointee(Shared {
-            basin: basin.clone(),
+            basin,
             node,
             env,
             queue,
@@ -100,7 +101,7 @@ impl Audit {
             sampling: Mutex::new(Sampling::new(Instant::now())),
             left_out: Mutex::new(0),
         })));
-        (audit, Writer::new(basin, events))
+        (audit, events)
     }
 
     /// From now on, this and its clones note events where `other` does, or nowhere. The former writer ends when it has

@@ -19,18 +19,25 @@ fn basin() -> BasinName {
     BasinName::new("the-audit").unwrap()
 }
 
-fn audit() -> (Audit, Writer) {
+fn audit() -> (Audit, Queue) {
     Audit::new(basin(), NodeId(7), Env::system())
 }
 
 /// Takes the waiting events, without their times.
-fn written(writer: &mut Writer) -> Vec<Value> {
+fn written(queue: &mut Queue) -> Vec<Value> {
     let text = |event: Event| {
         let mut text = serde_json::to_value(event).unwrap();
         text.as_object_mut().unwrap().remove("at");
         text
     };
-    writer.waiting().into_iter().map(text).collect()
+    let mut events = Vec::new();
+    while let Ok(queued) = queue.try_recv() {
+        events.extend(queued.event.map(text));
+        if let Some(written) = queued.written {
+            let _ = written.send(());
+        }
+    }
+    events
 }
 
 async fn change(audit: &Audit) {

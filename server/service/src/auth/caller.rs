@@ -17,15 +17,15 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Client;
 
 use super::link::Link;
-use super::tokens::Guest;
 use super::{Ending, Tokens};
+use crate::ending::EndSignal;
 
 /// Most recorded issuers of one token. Each is stored with it, and charged for its requests.
 pub const ISSUERS_MAX: usize = 16;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Option<Arc<Known>>, Option<Guest>, Client);
+pub struct Caller(Option<Arc<Known>>, Option<EndSignal>, Client);
 
 struct Known {
     token: AccessTokenRecord,
@@ -60,7 +60,7 @@ impl Caller {
     }
 
     /// The same, until authentication is turned on.
-    pub(super) fn guest(guest: Guest) -> Self {
+    pub(super) fn guest(guest: EndSignal) -> Self {
         Self(None, Some(guest), Client::Local)
     }
 
@@ -87,7 +87,7 @@ impl Caller {
     pub fn check(&self) -> Result<(), ServiceError> {
         match &self.0 {
             Some(known) => known.tokens.check(&known.token, known.found_at),
-            None => self.1.as_ref().map_or(Ok(()), Guest::check),
+            None => self.1.as_ref().map_or(Ok(()), EndSignal::check),
         }
     }
 
@@ -235,7 +235,7 @@ impl Caller {
     /// Resolves when the caller's token is not valid any more.
     pub fn ending(&self) -> Ending {
         match &self.0 {
-            None => self.1.as_ref().map_or_else(Ending::never, Guest::ending),
+            None => self.1.as_ref().map_or_else(Ending::never, EndSignal::ending),
             Some(known) => known.tokens.ending(&known.token),
         }
     }

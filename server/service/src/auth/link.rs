@@ -123,10 +123,6 @@ pub fn invalid() -> ServiceError {
     )
 }
 
-pub fn expired() -> ServiceError {
-    ServiceError::new(ErrorCode::Authn, "the read link has expired; request a new one")
-}
-
 #[cfg(test)]
 mod tests {
     use millrace_api::access::{Expiry, Scope};

@@ -27,9 +27,8 @@ use millrace_server_base::error::ServiceError;
 pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
 pub use self::revocation::Revocation;
 pub use self::secret::Secret;
-pub use self::tokens::missing;
-pub use self::tokens::{Ending, Tokens};
-pub(crate) use self::tokens::{Guest, turned_on};
+pub use self::tokens::{Tokens, missing};
+pub use crate::ending::Ending;
 
 /// Whether callers have to show a token.
 #[derive(Clone)]

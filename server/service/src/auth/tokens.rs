@@ -7,15 +7,12 @@
 //! - A token that is not known may have been issued through another node a moment ago. So the leader is asked before it
 //!   is refused, and once for all who wait. If the leader does not answer, nobody can say whether the token is valid.
 //!   A member of an account then asks its home in the same way.
-//! - A cluster turns authentication on and off while its nodes run. While it is off, every caller is a [`Guest`], and the
+//! - A cluster turns authentication on and off while its nodes run. While it is off, every caller is a guest, and the
 //!   leader is not asked.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -31,12 +28,13 @@ use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
-use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::link::{self, Link};
 use super::{Caller, Secret};
 use crate::clusters::Clusters;
+use crate::ending::{EndSignal, Ending, link_expired, turned_on};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 /// Whoever shows an unknown token waits no longer than this for the leader.
@@ -59,48 +57,17 @@ pub struct Tokens {
     /// Taken by whoever asks the leader about unknown tokens.
     asking: tokio::sync::Mutex<()>,
     /// Tokens of open sessions, by the hashes of their secrets.
-    in_use: Mutex<HashMap<[u8; 32], Weak<InUse>>>,
-    /// Set while no token is required.
-    guests: ArcSwapOption<InUse>,
+    in_use: Mutex<HashMap<[u8; 32], InUse>>,
+    /// Set while no token is required. It ends the sessions that began meanwhile.
+    guests: ArcSwapOption<EndSignal>,
     /// Whether the cluster requires a token for `/metrics`.
     guards_metrics: AtomicBool,
 }
 
 /// The token of at least one open session.
-#[derive(Default)]
 struct InUse {
-    over: CancellationToken,
-    /// Set before `over` is cancelled.
-    why: OnceLock<ServiceError>,
+    signal: EndSignal,
     expires_ms: Option<u64>,
-}
-
-/// A caller who was admitted while authentication was off, until it is turned on.
-#[derive(Clone, Default)]
-pub(crate) struct Guest(Arc<InUse>);
-
-impl Guest {
-    pub(super) fn check(&self) -> Result<(), ServiceError> {
-        self.0.why.get().cloned().map_or(Ok(()), Err)
-    }
-
-    pub(crate) fn end(self, why: ServiceError) {
-        let _ = self.0.why.set(why);
-        self.0.over.cancel();
-    }
-
-    pub(crate) fn ending(&self) -> Ending {
-        let in_use = self.0.clone();
-        let over = Box::pin(in_use.over.clone().cancelled_owned());
-        Ending(
-            Some(Box::new(Waiting {
-                in_use,
-                over,
-                also: Ending::never(),
-            })),
-            None,
-        )
-    }
 }
 
 impl Tokens {
@@ -128,7 +95,7 @@ impl Tokens {
             return;
         }
         if let Some(guests) = self.guests.swap((!api).then(Arc::default)) {
-            Guest(guests).end(turned_on());
+            guests.end(turned_on());
         }
     }
 
@@ -141,8 +108,8 @@ impl Tokens {
     }
 
     pub(super) async fn caller(self: &Arc<Self>, headers: &HeaderMap) -> Result<Caller, ServiceError> {
-        if let Some(guests) = self.guests.load_full() {
-            return Ok(Caller::guest(Guest(guests)));
+        if let Some(guests) = self.guests.load().as_deref() {
+            return Ok(Caller::guest(guests.clone()));
         }
         let secret = Secret::of_request(headers).ok_or_else(missing)?;
         let hash = secret.hash();
@@ -156,8 +123,8 @@ impl Tokens {
     }
 
     pub(super) async fn link_holder(self: &Arc<Self>, link: &Link) -> Result<Caller, ServiceError> {
-        if let Some(guests) = self.guests.load_full() {
-            return Ok(Caller::guest(Guest(guests)));
+        if let Some(guests) = self.guests.load().as_deref() {
+            return Ok(Caller::guest(guests.clone()));
         }
         let id = link.token.as_ref().ok_or_else(link::invalid)?;
         let signer = || {
@@ -167,7 +134,7 @@ impl Tokens {
         // A link often expires together with its token.
         let refusal = || {
             if link.expires_at_ms <= self.clock.time_for_expiry() {
-                link::expired()
+                link_expired()
             } else {
                 link::invalid()
             }
@@ -314,9 +281,9 @@ impl Tokens {
             .flatten()
             .and_then(|it| self.clusters.may_serve(&it).err());
         self.in_use.lock().retain(|hash, in_use| {
-            let Some(in_use) = in_use.upgrade() else {
+            if !in_use.signal.is_shared() {
                 return false;
-            };
+            }
             let over = match self.find(hash) {
                 _ if !is_current => Some(self.cut_off()),
                 Ok(None) => Some(self.refusal(in_use.expires_ms)),
@@ -324,104 +291,25 @@ impl Tokens {
                 Ok(Some(_)) | Err(_) => refusal.clone(),
             };
             let Some(why) = over else { return true };
-            // Those who wait have the first reason.
-            let _ = in_use.why.set(why);
-            in_use.over.cancel();
+            in_use.signal.end(why);
             false
         });
     }
 
     /// Resolves when the token is not valid any more.
     pub(super) fn ending(&self, token: &AccessTokenRecord) -> Ending {
-        let new = || {
-            Arc::new(InUse {
-                over: CancellationToken::new(),
-                why: OnceLock::new(),
-                expires_ms: expires_ms(token),
-            })
+        let new = || InUse {
+            signal: EndSignal::default(),
+            expires_ms: expires_ms(token),
         };
-        let in_use = match self.in_use.lock().entry(token.secret_hash) {
-            Entry::Occupied(mut entry) => entry.get().upgrade().unwrap_or_else(|| {
-                let in_use = new();
-                entry.insert(Arc::downgrade(&in_use));
-                in_use
-            }),
-            Entry::Vacant(entry) => {
-                let in_use = new();
-                entry.insert(Arc::downgrade(&in_use));
-                in_use
-            }
-        };
-        let over = Box::pin(in_use.over.clone().cancelled_owned());
-        Ending(
-            Some(Box::new(Waiting {
-                in_use,
-                over,
-                also: Ending::never(),
-            })),
-            None,
-        )
-    }
-}
-
-/// Resolves when the caller's token is revoked or expires, or when this node cannot say any more whether it was; with the
-/// error that ends the session. May be polled again afterwards.
-pub struct Ending(Option<Box<Waiting>>, Option<Pin<Box<Sleep>>>);
-
-struct Waiting {
-    in_use: Arc<InUse>,
-    over: Pin<Box<WaitForCancellationFutureOwned>>,
-    also: Ending,
-}
-
-impl Ending {
-    /// Of a caller without a token.
-    pub fn never() -> Self {
-        Self(None, None)
-    }
-
-    /// Also resolves when the caller's read link expires, if there is one.
-    pub(crate) fn or_at(self, link_deadline: Option<Instant>) -> Self {
-        Self(self.0, link_deadline.map(|at| Box::pin(sleep_until(at))))
-    }
-
-    /// Also resolves with `other`, which must not be a combination itself.
-    pub(crate) fn or(self, other: Option<Self>) -> Self {
-        match other.and_then(|it| it.0) {
-            Some(waiting) => Self(
-                Some(Box::new(Waiting {
-                    also: self,
-                    ..*waiting
-                })),
-                None,
-            ),
-            None => self,
-        }
-    }
-
-    pub fn is_never(&self) -> bool {
-        self.0.is_none() && self.1.is_none()
-    }
-}
-
-impl Future for Ending {
-    type Output = ServiceError;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ServiceError> {
-        if self
-            .1
-            .as_mut()
-            .is_some_and(|expiry| expiry.is_elapsed() || expiry.as_mut().poll(cx).is_ready())
-        {
-            return Poll::Ready(link::expired());
-        }
-        let Some(waiting) = &mut self.0 else {
-            return Poll::Pending;
-        };
-        if !waiting.in_use.over.is_cancelled() && waiting.over.as_mut().poll(cx).is_pending() {
-            return Pin::new(&mut waiting.also).poll(cx);
-        }
-        Poll::Ready(waiting.in_use.why.get().cloned().unwrap_or_else(unknown))
+        let signal = self
+            .in_use
+            .lock()
+            .entry(token.secret_hash)
+            .or_insert_with(new)
+            .signal
+            .clone();
+        signal.ending()
     }
 }
 
@@ -443,14 +331,6 @@ pub fn missing() -> ServiceError {
 /// The same for tokens that never existed and those that were revoked.
 fn unknown() -> ServiceError {
     ServiceError::new(ErrorCode::Authn, "invalid access token")
-}
-
-/// Retryable: the client may have sent a valid token, which nobody looked at.
-pub(crate) fn turned_on() -> ServiceError {
-    ServiceError::new(
-        ErrorCode::Unavailable,
-        "authentication was turned on after this request began; retry with an access token",
-    )
 }
 
 fn cut_off() -> ServiceError {

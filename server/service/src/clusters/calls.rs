@@ -10,7 +10,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{HeaderName, HeaderValue, Request, StatusCode, header};
 use millrace_api::access::Names;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{self, ErrorBody};
+use millrace_api::json::{self, ErrorBody, Interval};
 use millrace_api::name::{AccessTokenId, BasinName, LocationName};
 use millrace_metadata::codec::{Proto, from_proto, strictly};
 use millrace_metadata::command::{BasinProvisioned, CreateBasin, MirrorAccount};
@@ -25,7 +25,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::timeout;
 
 use super::{Clusters, Lane, unavailable};
-use crate::operations::usage::{AccountSet, Asked, BasinSet};
 
 pub const PEER_PATH: &str = "/v1/account/peer";
 pub const CREDENTIAL: HeaderName = HeaderName::from_static("millrace-account-key");
@@ -102,6 +101,36 @@ pub struct Enrollment {
     pub audit: Option<BasinName>,
     /// Those that the directory lacks, with their times of creation and deletion.
     pub basins: Vec<(BasinName, u64, Option<u64>)>,
+}
+
+/// When, and how finely.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Asked {
+    /// In seconds since the Unix epoch; the end is exclusive.
+    pub start: Option<u32>,
+    pub end: Option<u32>,
+    pub interval: Option<Interval>,
+    /// A basin's storage as byte-hours, instead of its size. Earlier releases ignore this.
+    #[serde(default)]
+    pub byte_hours: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountSet {
+    ActiveBasins,
+    AccountOps,
+    /// Always empty: Millrace has no prices.
+    EstimatedBillableUsage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BasinSet {
+    Storage,
+    AppendOps,
+    ReadOps,
+    ReadThroughput,
+    AppendThroughput,
+    BasinOps,
 }
 
 /// A value of the metadata, in its protobuf encoding and base64.

@@ -1,6 +1,6 @@
 //! This node's link to the other clusters of its account: where a request belongs, who calls, and the mirror.
 //!
-//! It runs before the node serves. What needs the whole service is in `operations/account`.
+//! It runs before the node serves. What needs the whole service is in `account`.
 
 mod calls;
 mod health;
@@ -26,11 +26,12 @@ use millrace_server_base::memory::{Budget, Sizes};
 use parking_lot::Mutex;
 
 pub use self::calls::{
-    CREDENTIAL, Credential, Encoded, Enrollment, PEER_PATH, Peer, PeerCall, PeerError, Status,
+    AccountSet, Asked, BasinSet, CREDENTIAL, Credential, Encoded, Enrollment, PEER_PATH, Peer, PeerCall,
+    PeerError, Status,
 };
 pub(crate) use self::health::Problem;
 pub use self::pool::{Lane, OpenRequest, Pool, connector};
-use crate::auth::{Ending, Guest, turned_on};
+use crate::ending::{EndSignal, turned_on};
 
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
@@ -62,7 +63,7 @@ pub struct Clusters {
     pools: Mutex<BTreeMap<String, Arc<Pool>>>,
     catch_ups: mirror::CatchUps,
     /// Shared by the sessions without a token.
-    guests: Mutex<Guest>,
+    guests: Mutex<EndSignal>,
     problems: Mutex<BTreeMap<Problem, String>>,
 }
 
@@ -124,8 +125,8 @@ impl Clusters {
     }
 
     /// Ends a session without a token when this cluster stops serving such requests. `None` outside an account.
-    pub(crate) fn guest_ending(&self) -> Option<Ending> {
-        self.account().ok()?.map(|_| self.guests.lock().ending())
+    pub(crate) fn guest_signal(&self) -> Option<EndSignal> {
+        self.account().ok()?.map(|_| self.guests.lock().clone())
     }
 
     async fn end_guest_sessions(&self) {

@@ -17,9 +17,9 @@ use millrace_server_channel::message::{Refusal, Source};
 use tokio::time::{Instant, timeout};
 
 use super::Frontend;
-use super::quotas::needs_feature;
 use super::resolve::{Intent, Lookup, Resolved};
 use crate::context::RequestContext;
+use crate::metadata::needs_feature;
 
 impl Frontend {
     /// Appends one batch; it is durable when this returns `Ok`.
@@ -110,7 +110,7 @@ impl Frontend {
 
     /// An owner of an earlier release would skip `close` in a takeover, and so reopen the stream.
     pub(super) async fn require_known_commands(&self, batch: &AppendBatch) -> Result<(), ServiceError> {
-        if !batch.closes() || self.has_feature(Feature::DurableStreams).await? {
+        if !batch.closes() || self.metadata.has_feature(Feature::DurableStreams).await? {
             return Ok(());
         }
         Err(ServiceError::invalid(needs_feature(

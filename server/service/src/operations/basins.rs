@@ -9,6 +9,7 @@ use millrace_api::limits::LIST_PAGE_MAX;
 use millrace_api::name::{BasinName, LocationName, RequestToken};
 use millrace_metadata::command::{self, CreateBasinBy, CreateMode, DeleteBasin, ReconfigureBasin};
 use millrace_metadata::query::BasinRecord;
+use millrace_metadata::record::account::DirectoryEntry;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitKey;
 use millrace_server_base::usage::counter::Counter;
@@ -19,13 +20,14 @@ use super::convert::{basin_info, provisioned_basin};
 use super::types::{BasinInfo, CreateBasin, ListRequest, Page, ProvisionOutcome, Provisioned};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
+use crate::clusters::storage;
 use crate::context::RequestContext;
 
 impl Frontend {
     /// Basins in byte order of their names, deleting ones included.
     pub async fn list_basins(&self, request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         self.usage.account_did(Counter::ListBasins);
         if self.clusters.account()?.is_some() {
             return self.list_directory(request);
@@ -43,6 +45,33 @@ impl Frontend {
                 .collect(),
             has_more: page.has_more,
         })
+    }
+
+    /// Leaves out names that are only reserved.
+    fn list_directory(&self, mut request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
+        loop {
+            let page = self
+                .meta
+                .state()
+                .list_directory(&request.prefix, &request.start_after, page_limit(request.limit))
+                .map_err(storage)?;
+            let items = Vec::from_iter(
+                page.items
+                    .iter()
+                    .filter_map(|(name, entry)| listed_info(name, entry)),
+            );
+            match page.items.last() {
+                Some((last, _)) if items.is_empty() && page.has_more => {
+                    request.start_after = last.to_string();
+                }
+                _ => {
+                    return Ok(Page {
+                        items,
+                        has_more: page.has_more,
+                    });
+                }
+            }
+        }
     }
 
     /// Creates the basin. Fails if the name is taken, unless the same request created it.
@@ -89,10 +118,13 @@ impl Frontend {
             Err(error) if error.code() == Some(ErrorCode::ResourceAlreadyExists) => {}
             created => return created,
         }
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let item = match self.clusters.account()? {
-            Some(_) if !ctx.is_internal() => self.listed_basin(&name).await?,
-            _ => basin_info(&self.basin(&name)?, &self.location),
+            Some(_) if !ctx.is_internal() => {
+                let entry = self.accounts.listed_entry(&name).await?;
+                listed_info(&name, &entry).expect("it is not a reservation")
+            }
+            _ => basin_info(&self.metadata.basin(&name)?, &self.location),
         };
         if location.is_some_and(|asked| *asked != *item.location) {
             return Err(ServiceError::invalid("the location of a basin cannot be changed"));
@@ -129,7 +161,7 @@ impl Frontend {
         };
         let reply = match self.clusters.account()? {
             Some(account) => {
-                Box::pin(self.provision_in_account(ctx, &account, create, request.location)).await?
+                Box::pin(self.accounts.provision(ctx, &account, create, request.location)).await?
             }
             None => self.provision_here(ctx, create, request.location).await?,
         };
@@ -156,9 +188,9 @@ impl Frontend {
                     tokens,
                     quotas,
                 };
-                self.propose(ctx, command, noted).await
+                self.metadata.propose(ctx, command, noted).await
             }
-            None => self.propose(ctx, create, noted).await,
+            None => self.metadata.propose(ctx, create, noted).await,
         };
         let reply = reply.inspect_err(|error| self.limits.note_failure(LimitKey::Basins, error));
         reply.map_err(|error| change_error(&error))
@@ -167,8 +199,8 @@ impl Frontend {
     /// The configuration, also of a deleting basin.
     pub async fn basin_config(&self, name: &BasinName) -> Result<Named<BasinConfig>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        let basin = self.basin(name)?;
+        self.metadata.linearize().await?;
+        let basin = self.metadata.basin(name)?;
         self.usage.account_did(Counter::GetBasinConfig);
         Ok(config_of(basin))
     }
@@ -196,6 +228,7 @@ impl Frontend {
         };
         let subject = Subject::basin(name);
         let reply = self
+            .metadata
             .propose(ctx, command, |_| Some((Operation::ReconfigureBasin, subject)))
             .await
             .map_err(|error| change_error(&error))?;
@@ -207,35 +240,34 @@ impl Frontend {
     /// name.
     pub async fn delete_basin(&self, ctx: &RequestContext, name: &BasinName) -> Result<(), ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let command = DeleteBasin {
             name: name.clone(),
             // The command may arrive late, when the name belongs to another basin.
-            id: Some(self.basin(name)?.id),
+            id: Some(self.metadata.basin(name)?.id),
             now_ms: self.env.now_ms(),
         };
         let subject = Subject::basin(name);
-        self.propose(ctx, command, |_| Some((Operation::DeleteBasin, subject)))
+        self.metadata
+            .propose(ctx, command, |_| Some((Operation::DeleteBasin, subject)))
             .await
             .map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::DeleteBasin);
         if let Some(account) = self.clusters.account()? {
-            self.report_deleted_basin(&account, name).await;
+            self.accounts.report_deleted_basin(&account, name).await;
         }
         Ok(())
     }
+}
 
-    /// The basin, according to this node's metadata.
-    pub(super) fn basin(&self, name: &BasinName) -> Result<BasinRecord, ServiceError> {
-        let found = self
-            .meta
-            .state()
-            .basin(name)
-            .map_err(|error| read_error(&error.into()))?;
-        found.ok_or_else(|| {
-            ServiceError::new(ErrorCode::BasinNotFound, format!("basin {name:?} does not exist"))
-        })
-    }
+/// `None` for a name that is only reserved.
+fn listed_info(name: &BasinName, entry: &DirectoryEntry) -> Option<BasinInfo> {
+    Some(BasinInfo {
+        name: name.clone(),
+        location: entry.location.to_string(),
+        created_at_ms: entry.created_at_ms?,
+        deleted_at_ms: entry.deleted_at_ms,
+    })
 }
 
 fn config_of(basin: BasinRecord) -> Named<BasinConfig> {
@@ -256,7 +288,7 @@ pub(crate) fn page_limit(limit: usize) -> usize {
 
 /// Identifies a create request: a repetition has the same token and the same content. The content is hashed as JSON,
 /// which later releases write in the same way.
-pub(super) fn request_key(token: &RequestToken, requested: &impl Serialize) -> [u8; 32] {
+pub(crate) fn request_key(token: &RequestToken, requested: &impl Serialize) -> [u8; 32] {
     let mut hash = Sha256::new();
     hash.update((token.len() as u64).to_be_bytes());
     hash.update(token.as_bytes());

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::AccessTokenId;
-use millrace_metadata::command::{RevokeTokenTree, TokensRevoked};
+use millrace_metadata::command::RevokeTokenTree;
 use millrace_metadata::query::{AccessTokenRecord, Issuer};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
@@ -25,7 +24,7 @@ impl Frontend {
         id: AccessTokenId,
     ) -> Result<u64, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         if !self.keeps_counts().await? {
             return Err(too_early("revoking with cascade"));
         }
@@ -38,7 +37,7 @@ impl Frontend {
                     top: top.clone(),
                     by: None,
                 };
-                let step = match self.propose(ctx, command, audited).await {
+                let step = match self.metadata.propose(ctx, command, Subject::revoked).await {
                     Ok(step) => step,
                     Err(error) if revoked == 0 => return Err(change_error(&error)),
                     Err(error) => {
@@ -139,12 +138,6 @@ fn must_be_within_reach(id: &AccessTokenId, issuers: &[Issuer]) -> Result<(), Se
         ))),
         _ => Ok(()),
     }
-}
-
-/// One event of the audit for each token.
-pub(super) fn audited(step: &TokensRevoked) -> Vec<(Operation, Subject)> {
-    let event = |id| (Operation::RevokeAccessToken, Subject::access_token(id));
-    step.ids.iter().map(event).collect()
 }
 
 #[cfg(test)]

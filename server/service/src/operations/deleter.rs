@@ -82,9 +82,11 @@ impl Frontend {
         }
         let events = Arc::new(events);
         let of_marked = events.clone();
-        let reply = self.propose(RequestContext::internal(), command, move |reply| {
-            Vec::from_iter(marked(reply).iter().filter_map(|id| of_marked.get(id).cloned()))
-        });
+        let reply = self
+            .metadata
+            .propose(RequestContext::internal(), command, move |reply| {
+                Vec::from_iter(marked(reply).iter().filter_map(|id| of_marked.get(id).cloned()))
+            });
         let reply = reply.await;
         if reply.as_ref().is_err_and(MetaError::may_have_happened) {
             for (operation, subject) in events.values() {

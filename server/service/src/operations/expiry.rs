@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -19,7 +19,6 @@ use millrace_metadata::query::StreamRecord;
 use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::ttl::{Arrival, Hold, needs_renewal};
-use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,13 +30,6 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bounds on the pause between two checks of a session for its stream's fixed end.
 const PAUSE_MIN_MS: u64 = 200;
 const PAUSE_MAX_MS: u64 = 60_000;
-
-/// The streams with a TTL that one request uses.
-#[derive(Default)]
-pub(crate) struct RequestHolds {
-    has_arrived: AtomicBool,
-    holds: Mutex<Vec<Hold>>,
-}
 
 /// One lock per stream, so that its many requests share one command.
 #[derive(Default)]

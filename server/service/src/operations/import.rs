@@ -69,8 +69,8 @@ impl Frontend {
     pub async fn import_support(&self) -> Result<ImportSupport, ServiceError> {
         Ok(ImportSupport {
             imports_enabled: self.imports_enabled().await?,
-            watches_enabled: self.watches_enabled().await?,
-            durable_streams_enabled: self.has_feature(Feature::DurableStreams).await?,
+            watches_enabled: self.metadata.has_feature(Feature::Watches).await?,
+            durable_streams_enabled: self.metadata.has_feature(Feature::DurableStreams).await?,
         })
     }
 
@@ -90,7 +90,7 @@ impl Frontend {
         basin: &BasinName,
         found: Option<&StreamRecord>,
     ) -> Result<(), ServiceError> {
-        if self.basin(basin)?.reserves_for_import(found) {
+        if self.metadata.basin(basin)?.reserves_for_import(found) {
             Err(ServiceError::Importing)
         } else {
             Ok(())
@@ -99,14 +99,14 @@ impl Frontend {
 
     pub(crate) async fn basin_cipher(&self, name: &BasinName) -> Result<Option<Cipher>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        Ok(self.basin(name)?.config.stream_cipher)
+        self.metadata.linearize().await?;
+        Ok(self.metadata.basin(name)?.config.stream_cipher)
     }
 
     pub async fn basin_import(&self, name: &BasinName) -> Result<BasinImport, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        Ok(basin_import(&self.basin(name)?))
+        self.metadata.linearize().await?;
+        Ok(basin_import(&self.metadata.basin(name)?))
     }
 
     /// Returns the basin's state afterwards, which is not the wanted one if the revision is stale.
@@ -117,10 +117,10 @@ impl Frontend {
         wanted: BasinImport,
     ) -> Result<BasinImport, ServiceError> {
         self.require_imports().await?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let command = SetBasinImport {
             name: name.clone(),
-            id: self.basin(name)?.id,
+            id: self.metadata.basin(name)?.id,
             importing: wanted.importing,
             revision: wanted.revision,
         };
@@ -129,6 +129,7 @@ impl Frontend {
             seq_num: None,
         });
         let reply = self
+            .metadata
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await
             .map_err(|error| change_error(&error))?;
@@ -143,8 +144,8 @@ impl Frontend {
         request: ListRequest,
     ) -> Result<Page<StreamImport>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        let id = self.basin(basin)?.id;
+        self.metadata.linearize().await?;
+        let id = self.metadata.basin(basin)?.id;
         let limit = page_limit(request.limit);
         let page = self
             .meta
@@ -164,7 +165,7 @@ impl Frontend {
         name: &StreamName,
     ) -> Result<StreamImport, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let found = self.look_up(basin, name)?.ok_or_else(|| stream_not_found(name))?;
         self.usage.basin_did(basin, Counter::GetStreamConfig);
         Ok(stream_import(&found))
@@ -304,7 +305,7 @@ impl Frontend {
     /// The stream that the import created. The caller's rights were checked for the name, so the ID must belong to it.
     async fn imported(&self, import: ImportOf<'_>) -> Result<StreamRecord, ServiceError> {
         self.require_imports().await?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         match self.look_up(import.basin, import.stream)? {
             Some(found) if found.is_import(import.id) => Ok(StreamRecord::clone(&found)),
             _ => Err(import_not_found(import.stream)),
@@ -393,7 +394,7 @@ impl Frontend {
     {
         let noted =
             move |reply: &StreamProvisioned| (reply.outcome != Outcome::Noop).then_some((operation, subject));
-        self.propose(ctx, command, noted).await
+        self.metadata.propose(ctx, command, noted).await
     }
 }
 

@@ -2,11 +2,12 @@
 
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, LocationName};
-use millrace_metadata::record::account::{Cluster, Roster};
+use millrace_metadata::record::account::Roster;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 
 use super::{Frontend, read_error};
+use crate::account::must_exist;
 use crate::audit::{Detail, Subject};
 use crate::context::RequestContext;
 
@@ -14,7 +15,7 @@ impl Frontend {
     /// `None` if this cluster is the only location.
     async fn roster(&self) -> Result<Option<Roster>, ServiceError> {
         if self.clusters.account()?.is_some() {
-            self.linearize().await?;
+            self.metadata.linearize().await?;
         }
         Ok(self.clusters.account()?.map(|it| it.roster.clone()))
     }
@@ -51,7 +52,7 @@ impl Frontend {
                 .begin(ctx.actor(), Operation::SetDefaultLocation.as_str(), subject)
                 .await;
             ctx.revocation.submitting();
-            let change = self.edit_roster(&[], |roster| {
+            let change = self.accounts.edit_roster(&[], |roster| {
                 roster.default_location = must_exist(roster, name)?.location.clone();
                 Ok(())
             });
@@ -74,7 +75,7 @@ impl Frontend {
         let mut found = find().map_err(|error| read_error(&error.into()))?;
         if found.is_none() {
             // It may exist already, without this node knowing it.
-            self.linearize().await?;
+            self.metadata.linearize().await?;
             found = find().map_err(|error| read_error(&error.into()))?;
         }
         let has = found.map(|basin| basin.location);
@@ -94,14 +95,4 @@ impl Frontend {
             self.location
         ))
     }
-}
-
-pub(super) fn must_exist<'r>(roster: &'r Roster, name: &LocationName) -> Result<&'r Cluster, ServiceError> {
-    roster.cluster(name).ok_or_else(|| {
-        let known = Vec::from_iter(roster.clusters.iter().map(|it| it.location.as_str()));
-        ServiceError::invalid(format!(
-            "unknown location {name:?}: the locations are {}",
-            known.join(", ")
-        ))
-    })
 }

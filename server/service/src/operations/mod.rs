@@ -12,8 +12,9 @@
 //! - A failure says whether the request may have been applied: see [`millrace_server_base::error::ServiceError`].
 //! - `basins`, `streams` and `tokens` change the metadata; they need no channel.
 
-pub mod account;
+mod account_usage;
 mod append;
+mod append_by_id;
 mod basins;
 mod cascade;
 mod convert;
@@ -38,21 +39,13 @@ mod summary;
 mod tokens;
 pub mod types;
 pub mod usage;
-pub mod watches;
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
-use millrace_api::access::Operation;
 use millrace_api::durable::Reason;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, LocationName, StreamName};
-use millrace_metadata::command::Proposal;
-use millrace_metadata::refused::Refused;
-use millrace_metadata::version::{Feature, Version};
-use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::AppendLimits;
@@ -73,20 +66,22 @@ use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 use millrace_server_segments::reader::SegmentReader;
 use parking_lot::Mutex;
-use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
-use crate::audit::{Audit, Subject};
+use crate::account::Accounts;
+use crate::audit::Audit;
 use crate::clusters::Clusters;
-use crate::context::RequestContext;
+use crate::metadata::{Metadata, change_error, read_error};
 
-pub(crate) use self::basins::page_limit;
-pub(crate) use self::expiry::RequestHolds;
+pub(crate) use self::basins::{page_limit, request_key};
+pub(crate) use self::convert::provisioned_stream;
 pub use self::fan_out::encoded::{Form, SharedBatch};
 pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
 pub(crate) use self::resolve::{Intent, Lookup};
 pub use self::session::{AppendSession, PendingAck, SessionInput, Writer};
+pub(crate) use self::streams::stream_not_found;
+pub(crate) use self::summary::ask_view;
 pub use millrace_server_channel::writers::SESSION_WINDOW;
 
 /// What a frontend is made with.
@@ -121,11 +116,10 @@ pub struct Frontend {
     /// Shared reads at the tails of streams.
     followed: TailFanOut,
     admission: Admission,
-    /// The cluster version is at least this, since it never decreases.
-    seen_version: AtomicU32,
+    pub(crate) metadata: Metadata,
+    pub accounts: Accounts,
     deadline_locks: Mutex<expiry::DeadlineLocks>,
     pub deletions: Deletions,
-    pub watch_stats: watches::WatchStats,
     idle_writers: durable::IdleWriters,
     early_flushes: Mutex<flushes::EarlyFlushes>,
 }
@@ -140,10 +134,18 @@ impl Deref for Frontend {
 
 impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
+        let metadata = Metadata::new(parts.meta.clone(), parts.audit.clone());
         Self {
-            seen_version: AtomicU32::new(0),
+            accounts: Accounts {
+                metadata: metadata.clone(),
+                clusters: parts.clusters.clone(),
+                env: parts.env.clone(),
+                limits: parts.limits.clone(),
+                lifecycle: parts.lifecycle.clone(),
+                location: parts.location.clone(),
+            },
+            metadata,
             deadline_locks: Default::default(),
-            watch_stats: Default::default(),
             deletions: Deletions::default(),
             idle_writers: Default::default(),
             early_flushes: Mutex::default(),
@@ -196,37 +198,8 @@ impl Frontend {
         self.lifecycle.drained().await;
     }
 
-    /// Proposes a command, and records what it changed in the audit log.
-    async fn propose<P, C>(
-        &self,
-        ctx: &RequestContext,
-        command: P,
-        changed: impl FnOnce(&P::Reply) -> C + Send + 'static,
-    ) -> Result<P::Reply, MetaError>
-    where
-        P: Proposal<Reply: Send + 'static> + Send + 'static,
-        C: IntoIterator<Item = (Operation, Subject)> + 'static,
-    {
-        ctx.revocation.submitting();
-        self.audit.propose(ctx, &self.meta, command, changed).await
-    }
-
-    /// Whether the cluster's version has the feature.
-    async fn has_feature(&self, feature: Feature) -> Result<bool, ServiceError> {
-        let version = || {
-            let read = self.meta.version().map_err(|error| read_error(&error));
-            read.inspect(|version| self.seen_version.store(version.0, Ordering::Relaxed))
-        };
-        if Version(self.seen_version.load(Ordering::Relaxed)).has(feature) || version()?.has(feature) {
-            return Ok(true);
-        }
-        // It may have been raised a moment ago.
-        self.linearize().await?;
-        Ok(version()?.has(feature))
-    }
-
     /// Refuses new requests while the node stops.
-    fn admit(&self) -> Result<(), ServiceError> {
+    pub(crate) fn admit(&self) -> Result<(), ServiceError> {
         if self.lifecycle.is_draining() {
             Err(ServiceError::new(
                 ErrorCode::ServerDraining,
@@ -236,42 +209,6 @@ impl Frontend {
             Ok(())
         }
     }
-
-    /// Waits until this node's metadata have everything that was committed before the call.
-    async fn linearize(&self) -> Result<(), ServiceError> {
-        const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
-        // Boxed, because most requests do not get here and it would make their futures larger.
-        match Box::pin(timeout(METADATA_TIMEOUT, self.meta.linearize())).await {
-            Ok(result) => result.map(|_index| ()).map_err(|error| read_error(&error)),
-            Err(_) => Err(ServiceError::new(
-                ErrorCode::Unavailable,
-                "timed out waiting for the metadata group; retry",
-            )),
-        }
-    }
-}
-
-/// The error of a failed metadata read. It never leaves a doubt, because a read changes nothing.
-fn read_error(error: &MetaError) -> ServiceError {
-    match error {
-        MetaError::Store(_) => ServiceError::new(ErrorCode::Storage, error.to_string()),
-        _ => ServiceError::new(ErrorCode::Unavailable, error.to_string()),
-    }
-}
-
-/// The error of a failed metadata change.
-fn change_error(error: &MetaError) -> ServiceError {
-    let code = match error {
-        MetaError::Refused(Refused::Importing) => return ServiceError::Importing,
-        MetaError::Refused(Refused::TailMismatch { next }) => {
-            return ServiceError::SeqNumMismatch { next: *next };
-        }
-        MetaError::Refused(refused) => refused.code(),
-        error if error.may_have_happened() => ErrorCode::Other,
-        MetaError::Store(_) => ErrorCode::Storage,
-        _ => ErrorCode::HotServer,
-    };
-    ServiceError::new(code, error.to_string())
 }
 
 /// The error for a client whose request a channel refused.

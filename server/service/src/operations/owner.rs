@@ -123,7 +123,7 @@ impl Asking<'_> {
         if self.confirmed {
             return Ok(false);
         }
-        self.frontend.linearize().await?;
+        self.frontend.metadata.linearize().await?;
         self.confirmed = true;
         Ok(true)
     }
@@ -158,7 +158,7 @@ impl Frontend {
         if planted(Bug::DormantUnconfirmed) {
             return Ok(resolved);
         }
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         self.resolve(lookup).await
     }
 }

@@ -10,9 +10,10 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::StreamTurn;
 
 use super::{Frontend, change_error, read_error};
+use crate::metadata::needs_feature;
 
 /// Who holds the creation of a stream to its basin's limit.
-pub(super) enum StreamLimit {
+pub(crate) enum StreamLimit {
     /// There is no limit, or the stream exists.
     None,
     /// The metadata group, which allows so many.
@@ -34,10 +35,10 @@ impl StreamLimit {
 impl Frontend {
     /// Whether the cluster is at the version that records issuers and counts.
     pub(super) async fn keeps_counts(&self) -> Result<bool, ServiceError> {
-        self.has_feature(Feature::Quotas).await
+        self.metadata.has_feature(Feature::Quotas).await
     }
 
-    pub(super) async fn stream_limit(
+    pub(crate) async fn stream_limit(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -78,7 +79,7 @@ impl Frontend {
         let quotas = self.limits.quotas(tokens, |limit| limit.basins);
         if self.keeps_counts().await? {
             Ok(Some(quotas))
-        } else if quotas.is_empty() || self.basin(name).is_ok() {
+        } else if quotas.is_empty() || self.metadata.basin(name).is_ok() {
             Ok(None)
         } else {
             Err(too_early("the `basins` limit of this access token"))
@@ -133,13 +134,4 @@ pub(super) fn too_early(what: &str) -> ServiceError {
 
 pub(super) fn needs_version_3(what: &str) -> String {
     needs_feature(what, Feature::Quotas)
-}
-
-pub(super) fn needs_feature(what: &str, feature: Feature) -> String {
-    let since = feature.since();
-    format!(
-        "{what} needs version {since} of the cluster: once every node runs a release that supports it, finalize \
-         the upgrade with `millrace cluster upgrade finalize`. For a standalone node, restart it with \
-         --finalize-after 0s"
-    )
 }

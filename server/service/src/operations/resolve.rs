@@ -21,9 +21,11 @@ use millrace_server_channel::message::{ReadReply, ReadView};
 
 use super::import::import_not_found;
 use super::streams::stream_not_found;
-use super::watches::READ_ONLY;
 use super::{Frontend, read_error};
 use crate::context::RequestContext;
+
+pub(super) const READ_ONLY: &str =
+    "the stream is a watch, which clients cannot append to, trim, fence, close or fork";
 
 /// What the request is about to do. It decides which setting of the basin allows it to create the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -196,7 +198,10 @@ impl Frontend {
         let arrival = lookup.renews.then(|| self.ttls.arrival());
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
-            self.linearize().await.map_err(|error| unsent(error, lookup))?;
+            self.metadata
+                .linearize()
+                .await
+                .map_err(|error| unsent(error, lookup))?;
         }
         let found = self.look_up(basin_name, name);
         if let Ok(Some(record)) = &found {
@@ -214,7 +219,7 @@ impl Frontend {
         let record = match found {
             Some(record) => record,
             None => {
-                let basin = self.basin(basin_name)?.config;
+                let basin = self.metadata.basin(basin_name)?.config;
                 if !lookup.may_create(&basin) {
                     return Err(stream_not_found(name));
                 }
@@ -252,7 +257,7 @@ impl Frontend {
         if let Some(known) = state.cached_stream(basin_name, name) {
             return Ok(Some(known));
         }
-        let found = state.find_stream(&self.basin(basin_name)?, name);
+        let found = state.find_stream(&self.metadata.basin(basin_name)?, name);
         found.map_err(|error| read_error(&error.into()))
     }
 

@@ -40,8 +40,8 @@ impl Frontend {
         request: ListRequest,
     ) -> Result<Page<StreamInfo>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        let basin = self.basin(basin)?;
+        self.metadata.linearize().await?;
+        let basin = self.metadata.basin(basin)?;
         let page = self
             .meta
             .state()
@@ -62,8 +62,8 @@ impl Frontend {
     /// Fails with `basin_not_found` unless the basin exists.
     pub async fn require_basin(&self, basin: &BasinName) -> Result<(), ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        self.basin(basin).map(drop)
+        self.metadata.linearize().await?;
+        self.metadata.basin(basin).map(drop)
     }
 
     /// Creates the stream. Fails if the name is taken, unless the same request created it.
@@ -121,13 +121,13 @@ impl Frontend {
             asked.map_or(if keep { Patch::Keep } else { Patch::Clear }, Patch::Set)
         }
         // A missing feature is confirmed by a linearizable read, so the lookup is current.
-        if config.validate().is_err() || self.has_feature(Feature::KeptRetention).await? {
+        if config.validate().is_err() || self.metadata.has_feature(Feature::KeptRetention).await? {
             return Ok(None);
         }
         let Some(stream) = self.look_up(basin, name)? else {
             return Ok(None);
         };
-        let wanted = config.resolve(&self.basin(basin)?.config.default_stream_config);
+        let wanted = config.resolve(&self.metadata.basin(basin)?.config.default_stream_config);
         let command = ReconfigureStream {
             basin: basin.clone(),
             name: name.clone(),
@@ -146,6 +146,7 @@ impl Frontend {
         };
         let subject = Subject::stream(basin, name);
         match self
+            .metadata
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await
         {
@@ -207,16 +208,16 @@ impl Frontend {
                     channel,
                     class,
                 };
-                self.propose(ctx, command, noted).await
+                self.metadata.propose(ctx, command, noted).await
             }
             (None, Some(most)) => {
                 let command = CreateStreamWithin {
                     create: command,
                     most,
                 };
-                self.propose(ctx, command, noted).await
+                self.metadata.propose(ctx, command, noted).await
             }
-            (None, None) => self.propose(ctx, command, noted).await,
+            (None, None) => self.metadata.propose(ctx, command, noted).await,
         };
         if let StreamLimit::Node(turn) = limit {
             match &created {
@@ -238,7 +239,7 @@ impl Frontend {
     }
 
     /// Refuses a new stream on a full disk.
-    pub(super) fn require_room_for(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
+    pub(crate) fn require_room_for(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
         match self.require_room_for_stream() {
             Err(full) if matches!(self.look_up(basin, name), Ok(None)) => Err(full),
             _ => Ok(()),
@@ -255,7 +256,7 @@ impl Frontend {
     }
 
     /// Counts the answer to a command that creates a stream, or turns it into the client's error.
-    pub(super) async fn created(
+    pub(crate) async fn created(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -277,7 +278,7 @@ impl Frontend {
         reply: &Result<command::StreamProvisioned, MetaError>,
     ) -> Result<(), ServiceError> {
         if let Err(MetaError::Refused(Refused::StreamDeletionPending(_))) = reply {
-            self.linearize().await?;
+            self.metadata.linearize().await?;
             if let Some(stream) = self.look_up(basin, name)?.filter(|it| it.deletion.is_some()) {
                 return Err(self.deleting(&stream).await);
             }
@@ -291,8 +292,8 @@ impl Frontend {
         name: &StreamName,
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
-        let basin = self.basin(basin)?;
+        self.metadata.linearize().await?;
+        let basin = self.metadata.basin(basin)?;
         let found = self
             .meta
             .state()
@@ -336,6 +337,7 @@ impl Frontend {
         };
         let subject = Subject::stream(basin, name);
         let reply = self
+            .metadata
             .propose(ctx, command, |_| Some((Operation::ReconfigureStream, subject)))
             .await;
         self.report_deletion(basin, name, &reply).await?;
@@ -347,7 +349,11 @@ impl Frontend {
 
     /// The time for a field of a command that needs this feature; `None` without it.
     async fn now_ms_from(&self, feature: Feature) -> Result<Option<u64>, ServiceError> {
-        Ok(self.has_feature(feature).await?.then(|| self.clock.later_ms()))
+        Ok(self
+            .metadata
+            .has_feature(feature)
+            .await?
+            .then(|| self.clock.later_ms()))
     }
 
     /// Marks the stream as deleting. Nothing of it is read or appended after this has returned. Background tasks free
@@ -359,7 +365,7 @@ impl Frontend {
         name: &StreamName,
     ) -> Result<(), ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let found = self.look_up(basin, name)?;
         // Deleting a stream again is no error.
         if found.as_ref().is_none_or(|it| it.deletion.is_none()) {
@@ -375,6 +381,7 @@ impl Frontend {
         };
         let subject = Subject::stream(basin, name);
         let reply = self
+            .metadata
             .propose(ctx, command, |_| Some((Operation::DeleteStream, subject)))
             .await
             .map_err(|error| change_error(&error))?;
@@ -409,7 +416,7 @@ impl Frontend {
     ///
     /// Until then the owner serves the stream as it was. So whoever finds in the metadata that records or a stream are
     /// gone calls this before a client is told: no later answer may have them again.
-    pub(super) async fn refresh(&self, stream: &StreamRecord) -> Result<(), ServiceError> {
+    pub(crate) async fn refresh(&self, stream: &StreamRecord) -> Result<(), ServiceError> {
         let applied = self.meta.applied_index();
         let mut search = Search::new(OWNER_TIMEOUT);
         loop {
@@ -451,7 +458,7 @@ fn config_of(stream: StreamRecord) -> Named<ResolvedStreamConfig> {
     }
 }
 
-pub(super) fn stream_not_found(name: &StreamName) -> ServiceError {
+pub(crate) fn stream_not_found(name: &StreamName) -> ServiceError {
     ServiceError::new(
         ErrorCode::StreamNotFound,
         format!("stream {name:?} does not exist"),

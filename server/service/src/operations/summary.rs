@@ -52,6 +52,12 @@ impl Frontend {
         Ok(estimate.and_then(|bytes| bytes.try_into().ok()))
     }
 
+    /// [`Self::owner_and_view`] with only the stream's ID.
+    pub(crate) async fn view(&self, lookup: Lookup<'_>) -> Result<(StreamId, ReadView), ServiceError> {
+        let (resolved, view) = self.owner_and_view(lookup).await?;
+        Ok((resolved.stream, view))
+    }
+
     /// One linearizable read of the stream's state. It neither activates a dormant stream nor extends a TTL.
     pub(super) async fn owner_and_view(
         &self,
@@ -72,7 +78,7 @@ impl Frontend {
 }
 
 /// Asks a channel once for the state of one of its active streams.
-pub(super) async fn ask_view(channel: &ChannelHandle, stream: StreamId) -> Result<ReadView, Refusal> {
+pub(crate) async fn ask_view(channel: &ChannelHandle, stream: StreamId) -> Result<ReadView, Refusal> {
     let bounds = ReadBounds {
         records_max: 1,
         metered_bytes_max: 1,

@@ -54,7 +54,7 @@ impl Frontend {
             now_ms,
             quotas,
         };
-        let issued = self.propose(ctx, command, noted).await;
+        let issued = self.metadata.propose(ctx, command, noted).await;
         let issued = issued.inspect_err(|error| self.limits.note_failure(LimitKey::Tokens, error));
         issued.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::IssueAccessToken);
@@ -87,7 +87,7 @@ impl Frontend {
         names: &Names,
     ) -> Result<Page<AccessTokenInfo>, ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         self.usage.account_did(Counter::ListAccessTokens);
         let mut items = Vec::new();
         let Some(mut request) = request else {
@@ -122,7 +122,7 @@ impl Frontend {
     /// Revokes a token that the caller sees: it fails from now on, here at once and elsewhere within a second.
     pub async fn revoke_token(&self, ctx: &RequestContext, id: AccessTokenId) -> Result<(), ServiceError> {
         self.admit()?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let now_ms = self.clock.time_for_expiry();
         let found = self.meta.state().at_once(|state| state.access_token(&id));
         let found = found.map_err(|error| read_error(&error.into()))?;
@@ -138,7 +138,7 @@ impl Frontend {
             secret_hash,
             by: None,
         };
-        let revoked = self.propose(ctx, command, noted).await;
+        let revoked = self.metadata.propose(ctx, command, noted).await;
         revoked.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::RevokeAccessToken);
         Ok(())

@@ -13,42 +13,12 @@ use millrace_server_base::usage::OfBasin;
 use millrace_server_base::usage::counter::{ACCOUNT_OPERATIONS, BASIN_OPERATIONS, Counter};
 use millrace_server_base::usage::reports::SETTLE_SECS;
 use millrace_server_base::usage::series::{Period, accumulations, byte_hours, stored};
-use serde::{Deserialize, Serialize};
 
 use super::{Frontend, read_error};
+pub use crate::clusters::{AccountSet, Asked, BasinSet};
 
 /// Streams of a basin that are looked at for one that was there in a period.
 const STREAMS_LOOKED_AT: usize = 16;
-
-/// When, and how finely.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
-    /// In seconds since the Unix epoch; the end is exclusive.
-    pub start: Option<u32>,
-    pub end: Option<u32>,
-    pub interval: Option<Interval>,
-    /// A basin's storage as byte-hours, instead of its size. Earlier releases ignore this.
-    #[serde(default)]
-    pub byte_hours: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AccountSet {
-    ActiveBasins,
-    AccountOps,
-    /// Always empty: Millrace has no prices.
-    EstimatedBillableUsage,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BasinSet {
-    Storage,
-    AppendOps,
-    ReadOps,
-    ReadThroughput,
-    AppendThroughput,
-    BasinOps,
-}
 
 impl BasinSet {
     /// Its counters, their unit, and the interval if none is asked for. `None`: it is read off, not counted.
@@ -79,7 +49,7 @@ impl Frontend {
     }
 
     /// Of these basins. Operations of the account belong to no basin, and are told only with `totals`.
-    pub(super) async fn cluster_usage(
+    pub(crate) async fn cluster_usage(
         &self,
         set: AccountSet,
         asked: Asked,
@@ -112,7 +82,7 @@ impl Frontend {
     }
 
     /// Of all basins that had this name in the period.
-    pub(super) async fn cluster_basin_usage(
+    pub(crate) async fn cluster_basin_usage(
         &self,
         basin: &BasinName,
         set: BasinSet,
@@ -195,7 +165,7 @@ impl Frontend {
         self.admit()?;
         let period = Period::new(asked.start, asked.end, self.clock.records_ms() / 1000);
         let period = period.map_err(ServiceError::invalid)?;
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         Ok(period)
     }
 

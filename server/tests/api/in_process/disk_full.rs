@@ -17,6 +17,7 @@ use millrace_server_base::env::{Ambient, Disk, Env};
 use millrace_server_base::space::BALLAST_FILE;
 use millrace_server_node::config::Settings;
 use millrace_server_service::context::RequestContext;
+use millrace_server_service::watches::Watches;
 use tokio::time::sleep;
 
 use super::durable;
@@ -273,8 +274,8 @@ async fn watches_delay_no_deletion_and_then_catch_up_or_change_their_epoch() {
                 ..Watch::default()
             },
         );
-        node.frontend
-            .create_watch(ctx, &basin, stream(name), Default::default(), watch)
+        Watches::of(&node.frontend)
+            .create(ctx, &basin, stream(name), Default::default(), watch)
             .await
             .unwrap();
         eventually("the first epoch", async || node.tail(&stream(name)).await == 1).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::json::WatchSpec;
+use millrace_server_service::watches::Watches;
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use tokio::time::sleep;
@@ -19,7 +20,7 @@ async fn a_deletion_is_repeated_after_an_event_that_was_in_flight_and_an_event_t
         let node = Running::in_memory(env, |it| it.flush_interval = Some(Duration::from_secs(3600))).await;
         let (name, watch) = (stream("s"), stream("w"));
         node.create(&name).await.unwrap();
-        let created = node.frontend.ensure_watch(
+        let created = Watches::of(&node.frontend).ensure(
             internal(),
             &node.basin,
             watch.clone(),

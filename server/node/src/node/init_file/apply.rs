@@ -21,6 +21,7 @@ use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::operations::types::{CreateBasin, ProvisionOutcome};
+use millrace_server_service::watches::Watches;
 use tokio::time::{Instant, sleep};
 
 use super::{Basin, Declaration};
@@ -280,7 +281,7 @@ async fn ensure_stream(
     config: Named<StreamConfig>,
     watch: Option<WatchSpec>,
 ) -> Result<Option<ProvisionOutcome>, ServiceError> {
-    if watch.is_some() && !frontend.watches_enabled().await? {
+    if watch.is_some() && !Watches::of(frontend).are_enabled().await? {
         tracing::warn!(
             %basin,
             %stream,
@@ -290,7 +291,11 @@ async fn ensure_stream(
     }
     let (ctx, name) = (RequestContext::internal(), stream.clone());
     let done = match watch {
-        Some(watch) => frontend.ensure_watch(ctx, basin, name, config, watch).await,
+        Some(watch) => {
+            Watches::of(frontend)
+                .ensure(ctx, basin, name, config, watch)
+                .await
+        }
         None => frontend.ensure_stream(ctx, basin, name, config).await,
     };
     // A retry could take the name between two attempts of the import.

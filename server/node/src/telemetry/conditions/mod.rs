@@ -38,7 +38,7 @@ use millrace_server_cluster::leader::Control;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_segments::cache::PageCache;
 use millrace_server_service::clusters::Clusters;
-use millrace_server_service::operations::watches::WatchStats;
+use millrace_server_service::watches::WatchStats;
 use millrace_server_stores::express::ExpressZones;
 use tokio::time::{Instant, sleep};
 use tracing::Level;

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{DurableError, StreamState};
 use crate::operations::owner::Asking;
+use crate::operations::resolve::READ_ONLY;
 use crate::operations::streams::stream_not_found;
-use crate::operations::watches::READ_ONLY;
 use crate::operations::{Frontend, Lookup, refusal_error};
 
 /// How long an append waits for rate limits and is resent, in total. Node's `fetch` gives up after five minutes.

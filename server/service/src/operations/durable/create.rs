@@ -132,7 +132,7 @@ impl Creation<'_> {
     async fn holder(&self) -> Result<Holder, DurableError> {
         let frontend = self.frontend;
         frontend.admit()?;
-        frontend.linearize().await?;
+        frontend.metadata.linearize().await?;
         self.lookup.ctx.caller.check()?;
         let Some(found) = frontend.look_up(self.lookup.basin, self.lookup.stream)? else {
             return Ok(Holder::Nothing);
@@ -249,7 +249,12 @@ impl Creation<'_> {
 
     /// Refuses a request that could not append to the new stream, before that exists.
     pub(super) fn check_key(&self, inherited: Option<Cipher>) -> Result<(), ServiceError> {
-        let of_basin = self.frontend.basin(self.lookup.basin)?.config.stream_cipher;
+        let of_basin = self
+            .frontend
+            .metadata
+            .basin(self.lookup.basin)?
+            .config
+            .stream_cipher;
         self.lookup.ctx.key.check(inherited.or(of_basin))
     }
 
@@ -264,7 +269,7 @@ impl Creation<'_> {
             Some(most) => frontend.stream_limit(basin, stream, most).await?,
             None => StreamLimit::None,
         };
-        let defaults = frontend.basin(basin)?.config.default_stream_config;
+        let defaults = frontend.metadata.basin(basin)?.config.default_stream_config;
         let config = StreamConfig {
             retention: defaults.retention.or(Some(RetentionPolicy::Infinite)),
             delete_on_empty_min_age_secs: Some(0),
@@ -317,6 +322,7 @@ impl Creation<'_> {
         let arrival = self.frontend.ttls.arrival();
         let reply = self
             .frontend
+            .metadata
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await;
         match &reply {

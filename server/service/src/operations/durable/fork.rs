@@ -23,7 +23,7 @@ use super::append::Target;
 use super::read::{TRIMMED, is_data};
 use super::{Creation, DurableError, Reader, Start, StreamState};
 use crate::context::RequestContext;
-use crate::operations::watches::READ_ONLY;
+use crate::operations::resolve::READ_ONLY;
 use crate::operations::{Frontend, ImportOf, Lookup, Rendering, read_error};
 
 /// Pages are collected up to this size before they are appended.
@@ -231,7 +231,7 @@ impl Creation<'_> {
         let config = command
             .create
             .config
-            .resolve(&frontend.basin(basin)?.config.default_stream_config);
+            .resolve(&frontend.metadata.basin(basin)?.config.default_stream_config);
         let Some(mut record) = self.propose(command).await? else {
             return Ok(None);
         };

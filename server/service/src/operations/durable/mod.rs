@@ -42,10 +42,10 @@ pub use self::create::Put;
 pub use self::fork::Fork;
 pub use self::read::{Page, Reader, Start};
 pub(super) use self::writers::IdleWriters;
-use super::quotas::needs_feature;
 use super::streams::stream_not_found;
 use super::{Frontend, Lookup, change_error};
 use crate::audit::Subject;
+use crate::metadata::needs_feature;
 
 /// Adds the refusals that S2's API has no status for. They store nothing, and their texts name no stream.
 #[derive(Debug, Clone)]
@@ -132,7 +132,7 @@ impl StreamState {
 
 impl Frontend {
     pub(crate) async fn require_durable_streams(&self) -> Result<(), ServiceError> {
-        if self.has_feature(Feature::DurableStreams).await? {
+        if self.metadata.has_feature(Feature::DurableStreams).await? {
             return Ok(());
         }
         let why = needs_feature("the Durable Streams protocol", Feature::DurableStreams);
@@ -157,6 +157,7 @@ impl Frontend {
         };
         let subject = Subject::stream(basin, stream);
         let reply = self
+            .metadata
             .propose(ctx, command, |_| Some((Operation::DeleteStream, subject)))
             .await;
         let reply = reply.map_err(|error| change_error(&error))?;

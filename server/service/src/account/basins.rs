@@ -17,22 +17,21 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitKey;
 use tokio::time::timeout;
 
-use super::{ATTEMPTS, CONFLICTS};
+use super::must_exist;
+use super::{ATTEMPTS, Accounts, CONFLICTS};
 use crate::audit::Subject;
-use crate::clusters::{Encoded, PeerCall, Sender, Status, storage, unavailable};
+use crate::clusters::{Encoded, PeerCall, PeerError, storage, unavailable};
 use crate::context::RequestContext;
-use crate::operations::locations::must_exist;
-use crate::operations::types::{BasinInfo, ListRequest, Page};
-use crate::operations::{Frontend, change_error, page_limit};
+use crate::metadata::change_error;
 
 /// How long a request waits for the mirror or the directory to follow its change.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Entry = Option<Encoded<DirectoryEntry>>;
 
-impl Frontend {
+impl Accounts {
     /// Creates or ensures a basin in whichever cluster it belongs to. The node's own requests stay in this one.
-    pub(in crate::operations) async fn provision_in_account(
+    pub(crate) async fn provision(
         &self,
         ctx: &RequestContext,
         account: &Account,
@@ -41,16 +40,17 @@ impl Frontend {
     ) -> Result<BasinProvisioned, ServiceError> {
         let name = &create.name;
         ctx.revocation.submitting();
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let asked = if ctx.is_internal() {
             Some(account.location.clone())
         } else {
             asked
         };
         // An existing basin needs no home. A node must also start if the account has disowned its audit basin.
-        let mut known = match self.basin(name) {
+        let mut known = match self.metadata.basin(name) {
             Ok(basin) if ctx.is_internal() => Some(DirectoryEntry::of(&basin, &account.location)),
             _ => self
+                .metadata
                 .meta
                 .state()
                 .directory_entry(name)
@@ -63,21 +63,9 @@ impl Frontend {
                 None if account.standing != Standing::Joined => {
                     return Err(unavailable("this cluster no longer follows the account's home"));
                 }
-                None => {
-                    let call = PeerCall::Reserve {
-                        name: name.clone(),
-                        location: asked.clone(),
-                        holders: ctx.caller.lineage().cloned().collect(),
-                    };
-                    self.ask_home::<Encoded<DirectoryEntry>>(call).await?.0
-                }
+                None => self.reserve_at_home(ctx, account, name, asked.clone()).await?,
             };
-            let reconcile = || {
-                self.ask_home::<()>(PeerCall::Reconcile {
-                    location: entry.location.clone(),
-                    names: vec![name.clone()],
-                })
-            };
+            let reconcile = || self.reconcile_at_home(&entry.location, vec![name.clone()]);
             if asked.as_ref().is_some_and(|asked| *asked != entry.location) {
                 if attempt == 0 && !entry.is_active() && reconcile().await.is_ok() {
                     continue;
@@ -117,9 +105,33 @@ impl Frontend {
         Err(ServiceError::new(ErrorCode::TransactionConflict, CONFLICTS))
     }
 
-    pub(super) async fn reserve(
+    async fn reserve_at_home(
         &self,
-        sender: &Sender,
+        ctx: &RequestContext,
+        account: &Account,
+        name: &BasinName,
+        location: Option<LocationName>,
+    ) -> Result<DirectoryEntry, ServiceError> {
+        let (name, holders) = (name.clone(), ctx.caller.lineage().cloned().collect());
+        let Some(home) = self.home()? else {
+            return self.reserve(&account.location, name, location, holders).await;
+        };
+        let call = PeerCall::Reserve {
+            name,
+            location,
+            holders,
+        };
+        Ok(self
+            .clusters
+            .call::<Encoded<DirectoryEntry>>(&home, &call)
+            .await?
+            .0)
+    }
+
+    /// `sender` is the location that asks.
+    pub(crate) async fn reserve(
+        &self,
+        sender: &LocationName,
         name: BasinName,
         location: Option<LocationName>,
         holders: Vec<AccessTokenId>,
@@ -127,7 +139,7 @@ impl Frontend {
         let roster = &self.latest_home().await?.roster;
         let location = location.unwrap_or_else(|| roster.default_location.clone());
         must_exist(roster, &location)?;
-        let find = || self.meta.state().directory_entry(&name).map_err(storage);
+        let find = || self.metadata.meta.state().directory_entry(&name).map_err(storage);
         if let Some(entry) = find()? {
             return Ok(entry);
         }
@@ -138,8 +150,8 @@ impl Frontend {
             )));
         }
         // A reservation for a cluster that is down would hold the name until it returns.
-        if location != sender.location {
-            self.ask::<Status>(&location, PeerCall::Status).await?;
+        if location != *sender {
+            self.status_of(&location).await?;
         }
         let quotas = self.limits.quotas(&holders, |limit| limit.basins);
         let entry = DirectoryEntry {
@@ -150,6 +162,7 @@ impl Frontend {
             deleted_at_ms: None,
         };
         let reserved = self
+            .metadata
             .meta
             .propose(ReserveBasin {
                 name: name.clone(),
@@ -163,12 +176,12 @@ impl Frontend {
         find()?.ok_or_else(|| unavailable(CONFLICTS))
     }
 
-    pub(super) async fn create_for_peer(
+    pub(crate) async fn create_for_peer(
         &self,
         ctx: &RequestContext,
         create: CreateBasin,
     ) -> Result<BasinProvisioned, ServiceError> {
-        if self.audit.is_in(&create.name) {
+        if self.metadata.audit.is_in(&create.name) {
             return Err(ServiceError::new(
                 ErrorCode::PermissionDenied,
                 "the audit basin is read-only",
@@ -189,11 +202,12 @@ impl Frontend {
         ctx: &RequestContext,
         create: CreateBasin,
     ) -> Result<BasinProvisioned, ServiceError> {
-        if self.basin(&create.name).is_err() {
+        if self.metadata.basin(&create.name).is_err() {
             self.wait_for_mirror().await?;
         }
         let subject = Subject::basin(&create.name);
         let reply = self
+            .metadata
             .propose(ctx, create, |reply| subject.provisioned(reply.outcome))
             .await;
         reply.map_err(|error| change_error(&error))
@@ -204,25 +218,33 @@ impl Frontend {
     }
 
     /// Makes lists show a deletion at once if the home is reachable. Otherwise the leader reports it later.
-    pub(in crate::operations) async fn report_deleted_basin(&self, account: &Account, name: &BasinName) {
-        let call = PeerCall::Reconcile {
-            location: account.location.clone(),
-            names: vec![name.clone()],
-        };
-        if !matches!(
-            timeout(FOLLOW_TIMEOUT, self.ask_home::<()>(call)).await,
-            Ok(Ok(()))
-        ) {
+    pub(crate) async fn report_deleted_basin(&self, account: &Account, name: &BasinName) {
+        let reported = self.reconcile_at_home(&account.location, vec![name.clone()]);
+        if !matches!(timeout(FOLLOW_TIMEOUT, reported).await, Ok(Ok(()))) {
             tracing::warn!(basin = %name, "failed to report a deleted basin to the account's home; will retry");
         }
     }
 
-    pub(super) async fn reconcile(
+    pub(super) async fn reconcile_at_home(
+        &self,
+        location: &LocationName,
+        names: Vec<BasinName>,
+    ) -> Result<(), PeerError> {
+        let Some(home) = self.home()? else {
+            return Ok(self.reconcile(location, names).await?);
+        };
+        let location = location.clone();
+        self.clusters
+            .call(&home, &PeerCall::Reconcile { location, names })
+            .await
+    }
+
+    pub(crate) async fn reconcile(
         &self,
         location: &LocationName,
         names: Vec<BasinName>,
     ) -> Result<(), ServiceError> {
-        let find = |name: &BasinName| self.meta.state().directory_entry(name).map_err(storage);
+        let find = |name: &BasinName| self.metadata.meta.state().directory_entry(name).map_err(storage);
         for _ in 0..ATTEMPTS {
             let home = self.latest_home().await?;
             let reporter = must_exist(&home.roster, location)?.secret_hash;
@@ -231,14 +253,12 @@ impl Frontend {
                 .map(|name| Ok((name.clone(), find(name)?)))
                 .collect::<Result<Vec<_>, ServiceError>>()?;
             entries.retain(|(_, entry)| entry.as_ref().is_none_or(|it| it.location == *location));
-            let call = PeerCall::Inspect(
-                entries
-                    .iter()
-                    .cloned()
-                    .map(|(name, entry)| (name, entry.map(Encoded)))
-                    .collect(),
-            );
-            let corrected: Vec<Entry> = self.ask(location, call).await?;
+            let listed = entries.iter().cloned();
+            let listed = listed.map(|(name, entry)| (name, entry.map(Encoded))).collect();
+            let corrected: Vec<Entry> = match self.peer(location)? {
+                Some(peer) => self.clusters.call(&peer, &PeerCall::Inspect(listed)).await?,
+                None => self.inspect_basins(listed).await?,
+            };
             let changes = entries
                 .into_iter()
                 .zip(corrected)
@@ -266,13 +286,13 @@ impl Frontend {
         Err(unavailable(CONFLICTS))
     }
 
-    pub(super) async fn inspect_basins(
+    pub(crate) async fn inspect_basins(
         &self,
         entries: Vec<(BasinName, Entry)>,
     ) -> Result<Vec<Entry>, ServiceError> {
-        self.linearize().await?;
+        self.metadata.linearize().await?;
         let location = &self.connected_account()?.location;
-        self.meta.state().at_once(|view| {
+        self.metadata.meta.state().at_once(|view| {
             let correct = |(name, entry): &(BasinName, Entry)| {
                 let corrected = view.corrected_entry(name, entry.as_ref().map(|it| &it.0), location);
                 Ok(corrected.map_err(storage)?.map(Encoded))
@@ -281,62 +301,21 @@ impl Frontend {
         })
     }
 
-    /// Leaves out names that are only reserved.
-    pub(in crate::operations) fn list_directory(
-        &self,
-        mut request: ListRequest,
-    ) -> Result<Page<BasinInfo>, ServiceError> {
-        loop {
-            let page = self
-                .meta
-                .state()
-                .list_directory(&request.prefix, &request.start_after, page_limit(request.limit))
-                .map_err(storage)?;
-            let items = Vec::from_iter(page.items.iter().filter_map(|(name, entry)| info(name, entry)));
-            match page.items.last() {
-                Some((last, _)) if items.is_empty() && page.has_more => {
-                    request.start_after = last.to_string();
-                }
-                _ => {
-                    return Ok(Page {
-                        items,
-                        has_more: page.has_more,
-                    });
-                }
-            }
-        }
-    }
-
-    /// Describes a basin that is known to exist somewhere in the account.
-    pub(in crate::operations) async fn listed_basin(
-        &self,
-        name: &BasinName,
-    ) -> Result<BasinInfo, ServiceError> {
-        let find = || self.meta.state().directory_entry(name).map_err(storage);
+    /// The entry of a basin that is known to exist somewhere in the account.
+    pub(crate) async fn listed_entry(&self, name: &BasinName) -> Result<DirectoryEntry, ServiceError> {
+        let find = || self.metadata.meta.state().directory_entry(name).map_err(storage);
         if !self.clusters.owns(name)? {
             self.wait_for_mirror().await?;
         }
         if let Some(entry) = find()?.filter(DirectoryEntry::is_reserved) {
-            self.ask_home::<()>(PeerCall::Reconcile {
-                location: entry.location,
-                names: vec![name.clone()],
-            })
-            .await?;
+            self.reconcile_at_home(&entry.location, vec![name.clone()])
+                .await?;
             self.wait_for_mirror().await?;
         }
         find()?
-            .and_then(|entry| info(name, &entry))
+            .filter(|entry| !entry.is_reserved())
             .ok_or_else(|| unavailable(CONFLICTS))
     }
-}
-
-fn info(name: &BasinName, entry: &DirectoryEntry) -> Option<BasinInfo> {
-    Some(BasinInfo {
-        name: name.clone(),
-        location: entry.location.to_string(),
-        created_at_ms: entry.created_at_ms?,
-        deleted_at_ms: entry.deleted_at_ms,
-    })
 }
 
 fn held_elsewhere(create: &CreateBasin, entry: &DirectoryEntry) -> ServiceError {

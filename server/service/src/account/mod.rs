@@ -1,103 +1,77 @@
-//! The operations of an account that spans several clusters. This file answers the calls between them.
+//! The operations of an account that spans several clusters.
+//!
+//! A call that may go to any cluster has two methods: one sends it, and the other answers it, also for this cluster itself.
 
 mod basins;
 mod join;
 mod locations;
 mod types;
 mod upkeep;
-mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use millrace_api::name::LocationName;
 use millrace_metadata::command::{ChangeRoster, DirectoryChange, MirrorAccount, Proposal, SetAccount};
-use millrace_metadata::record::account::{Account, MirrorCursor, Roster, Standing};
+use millrace_metadata::record::account::{Account, Cluster, MirrorCursor, Roster, Standing};
 use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
+use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
-use serde::Serialize;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::limits::Limits;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 pub use self::types::{
     AccountStatus, Effect, LocationAction, LocationRequest, LocationResponse, LocationStatus,
 };
-use super::{Frontend, change_error};
-use crate::clusters::{Encoded, Peer, PeerCall, PeerError, Problem, Sender, Status, storage, unavailable};
-use crate::context::RequestContext;
+use crate::clusters::{Clusters, Peer, PeerCall, PeerError, Problem, Sender, Status, storage, unavailable};
+use crate::metadata::{Metadata, change_error};
 
 /// Attempts at a change that conflicts with concurrent ones.
 const ATTEMPTS: usize = 8;
 const POLL_WAIT_MAX: Duration = Duration::from_secs(30);
 
-impl Frontend {
-    /// Calls the cluster of a location, which may be this one.
-    async fn ask<T: DeserializeOwned>(
+pub struct Accounts {
+    pub(crate) metadata: Metadata,
+    pub(crate) clusters: Arc<Clusters>,
+    pub(crate) env: Env,
+    pub(crate) limits: Limits,
+    pub(crate) lifecycle: Lifecycle,
+    /// The node's setting, which counts until its cluster has joined.
+    pub(crate) location: LocationName,
+}
+
+impl Accounts {
+    /// `None` for this cluster's own location.
+    fn peer(&self, location: &LocationName) -> Result<Option<Peer>, ServiceError> {
+        let account = self.connected_account()?;
+        (*location != account.location)
+            .then(|| Peer::of(&account, location))
+            .transpose()
+    }
+
+    /// `None` on the home.
+    fn home(&self) -> Result<Option<Peer>, ServiceError> {
+        self.peer(&self.connected_account()?.roster.home)
+    }
+
+    /// Calls the cluster of another location.
+    pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         location: &LocationName,
         call: PeerCall,
     ) -> Result<T, PeerError> {
-        let account = self.connected_account()?;
-        if *location != account.location {
-            return self.clusters.call(&Peer::of(&account, location)?, &call).await;
-        }
-        let sender = Sender {
-            location: location.clone(),
-            secret_hash: account.secret.hash(),
-            is_invited: false,
-        };
-        serde_json::from_slice(&self.answer_peer(&sender, call).await)
-            .map_err(|error| unavailable(error.to_string()))?
+        let peer = Peer::of(&*self.connected_account()?, location)?;
+        self.clusters.call(&peer, &call).await
     }
 
-    async fn ask_home<T: DeserializeOwned>(&self, call: PeerCall) -> Result<T, PeerError> {
-        self.ask(&self.connected_account()?.roster.home, call).await
-    }
-
-    /// Returns the JSON of a `Result`.
-    pub(crate) fn answer_peer<'a>(&'a self, sender: &'a Sender, call: PeerCall) -> BoxFuture<'a, Vec<u8>> {
-        fn reply<T: Serialize>(result: Result<T, impl Into<PeerError>>) -> Vec<u8> {
-            serde_json::to_vec(&result.map_err(Into::<PeerError>::into)).expect("replies have a JSON form")
+    async fn status_of(&self, location: &LocationName) -> Result<Status, PeerError> {
+        match self.peer(location)? {
+            Some(peer) => self.clusters.call(&peer, &PeerCall::Status).await,
+            None => Ok(self.own_status().await?),
         }
-        Box::pin(async move {
-            match call {
-                PeerCall::Poll { cursor, wait_ms } => reply(
-                    self.answer_poll(sender, &cursor.0, Duration::from_millis(wait_ms))
-                        .await
-                        .map(Encoded),
-                ),
-                PeerCall::Enroll(enrollment) => reply(self.enroll(sender, enrollment).await),
-                _ if sender.is_invited => {
-                    reply::<()>(Err(PeerError::Rejected("a join code only allows joining".into())))
-                }
-                PeerCall::Status => reply(self.own_status().await),
-                PeerCall::Reserve {
-                    name,
-                    location,
-                    holders,
-                } => reply(self.reserve(sender, name, location, holders).await.map(Encoded)),
-                PeerCall::Create { create, by, address } => reply(
-                    self.create_for_peer(&RequestContext::on_behalf_of(by, address), create.0)
-                        .await
-                        .map(Encoded),
-                ),
-                PeerCall::Reconcile { location, names } => reply(self.reconcile(&location, names).await),
-                PeerCall::Inspect(entries) => reply(self.inspect_basins(entries).await),
-                PeerCall::Revoke(revocation) => reply(self.revoke_for_member(revocation.0).await),
-                PeerCall::Usage {
-                    set,
-                    asked,
-                    basins,
-                    totals,
-                } => reply(self.cluster_usage(set, asked, &basins, totals).await),
-                PeerCall::BasinUsage { basin, set, asked } => {
-                    reply(self.cluster_basin_usage(&basin, set, asked).await)
-                }
-                PeerCall::Leave => reply(self.release_member(sender).await),
-            }
-        })
     }
 
     fn connected_account(&self) -> Result<Arc<Account>, ServiceError> {
@@ -107,8 +81,8 @@ impl Frontend {
 
     /// The current row, whatever the cluster's standing.
     async fn latest_account(&self) -> Result<Option<Arc<Account>>, ServiceError> {
-        self.linearize().await?;
-        self.meta.state().account().map_err(storage)
+        self.metadata.linearize().await?;
+        self.metadata.meta.state().account().map_err(storage)
     }
 
     async fn latest_home(&self) -> Result<Arc<Account>, ServiceError> {
@@ -124,14 +98,14 @@ impl Frontend {
         }
     }
 
-    async fn own_status(&self) -> Result<Status, ServiceError> {
-        self.linearize().await?;
+    pub(crate) async fn own_status(&self) -> Result<Status, ServiceError> {
+        self.metadata.linearize().await?;
         let account = self.connected_account()?;
         Ok(Status {
             epoch: account.cursor.epoch,
             revision: account.cursor.revision,
-            version: self.meta.state().version().map_err(storage)?.0,
-            audit: self.audit.basin(),
+            version: self.metadata.meta.state().version().map_err(storage)?.0,
+            audit: self.metadata.audit.basin(),
             problem: self
                 .clusters
                 .detachment()
@@ -141,21 +115,21 @@ impl Frontend {
         })
     }
 
-    async fn answer_poll(
+    pub(crate) async fn answer_poll(
         &self,
         sender: &Sender,
         cursor: &MirrorCursor,
         wait: Duration,
     ) -> Result<MirrorAccount, PeerError> {
-        let mut changes = self.meta.account_changed();
+        let mut changes = self.metadata.meta.account_changed();
         if self.latest_home().await?.cursor == *cursor {
             tokio::select! {
                 biased;
                 _ = timeout(wait.min(POLL_WAIT_MAX), changes.changed()) => {}
-                () = self.drained() => return Err(ServiceError::draining().into()),
+                () = self.lifecycle.drained() => return Err(ServiceError::draining().into()),
             }
         }
-        self.meta.state().at_once(|view| {
+        self.metadata.meta.state().at_once(|view| {
             let home = view
                 .account()
                 .map_err(storage)?
@@ -171,14 +145,15 @@ impl Frontend {
     }
 
     async fn commit<P: Proposal>(&self, command: P) -> Result<P::Reply, ServiceError> {
-        self.meta
+        self.metadata
+            .meta
             .propose(command)
             .await
             .map_err(|error| change_error(&error))
     }
 
     /// On the home, applies `edit` to the current roster.
-    pub(super) async fn edit_roster(
+    pub(crate) async fn edit_roster(
         &self,
         claims: &[DirectoryChange],
         edit: impl Fn(&mut Roster) -> Result<(), ServiceError>,
@@ -192,6 +167,7 @@ impl Frontend {
             }
             roster.serial += 1;
             match self
+                .metadata
                 .meta
                 .propose(ChangeRoster {
                     roster,
@@ -217,7 +193,7 @@ impl Frontend {
                 return Ok(());
             };
             let expected = before.as_deref().cloned().map(Box::new);
-            match self.meta.propose(SetAccount { expected, account }).await {
+            match self.metadata.meta.propose(SetAccount { expected, account }).await {
                 Err(MetaError::Refused(Refused::IdTaken) | MetaError::Retry(_) | MetaError::Unknown(_)) => {}
                 done => return done.map_err(|error| change_error(&error)),
             }
@@ -228,3 +204,13 @@ impl Frontend {
 
 const NO_ACCOUNT: &str = "this cluster has joined no other";
 const CONFLICTS: &str = "the account kept changing meanwhile; retry";
+
+pub(crate) fn must_exist<'r>(roster: &'r Roster, name: &LocationName) -> Result<&'r Cluster, ServiceError> {
+    roster.cluster(name).ok_or_else(|| {
+        let known = Vec::from_iter(roster.clusters.iter().map(|it| it.location.as_str()));
+        ServiceError::invalid(format!(
+            "unknown location {name:?}: the locations are {}",
+            known.join(", ")
+        ))
+    })
+}

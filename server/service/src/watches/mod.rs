@@ -1,6 +1,6 @@
 //! Watches: their creation, and the list with which a consumer starts. [`Publisher`] writes their events.
 
-mod append;
+mod encode;
 mod job;
 mod publisher;
 mod schedule;
@@ -26,15 +26,13 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::publisher::Publisher;
 pub use self::stats::WatchStats;
-use super::basins::{page_limit, request_key};
-use super::convert::provisioned_stream;
-use super::quotas::needs_feature;
-use super::streams::stream_not_found;
-use super::summary::ask_view;
-use super::types::{CreateStream, ListRequest, Provisioned, StreamInfo};
-use super::{Frontend, Lookup, read_error};
 use crate::audit::{Detail, Subject};
 use crate::context::RequestContext;
+use crate::metadata::{needs_feature, read_error};
+use crate::operations::types::{CreateStream, ListRequest, Provisioned, StreamInfo};
+use crate::operations::{
+    Frontend, Lookup, ask_view, page_limit, provisioned_stream, request_key, stream_not_found,
+};
 
 /// How long a page waits for the owners of its streams, and how many requests to them it has in flight.
 const OWNERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,14 +40,24 @@ const OWNER_REQUESTS_MAX: usize = 64;
 /// What a page costs of the `read-bytes` limits, and each of its streams beside its name.
 pub const LISTED_BYTES: usize = 128;
 
-impl Frontend {
-    pub async fn watches_enabled(&self) -> Result<bool, ServiceError> {
-        self.has_feature(Feature::Watches).await
+/// The operations on watches.
+#[derive(Clone, Copy)]
+pub struct Watches<'a> {
+    frontend: &'a Frontend,
+}
+
+impl<'a> Watches<'a> {
+    pub fn of(frontend: &'a Frontend) -> Self {
+        Self { frontend }
     }
 
-    /// Like [`Self::create_stream`]. The watch gets a random epoch.
-    pub async fn create_watch(
-        &self,
+    pub async fn are_enabled(self) -> Result<bool, ServiceError> {
+        self.frontend.metadata.has_feature(Feature::Watches).await
+    }
+
+    /// Like [`Frontend::create_stream`]. The watch gets a random epoch.
+    pub async fn create(
+        self,
         ctx: &RequestContext,
         basin: &BasinName,
         name: StreamName,
@@ -58,7 +66,7 @@ impl Frontend {
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let requested = (json::StreamConfig::from(request.config.clone()), &watch.spec);
         let request_key = request.request_token.map(|token| request_key(&token, &requested));
-        self.provision_watch(
+        self.provision(
             ctx,
             basin,
             name,
@@ -69,9 +77,9 @@ impl Frontend {
         .await
     }
 
-    /// Like [`Self::ensure_stream`], but fails if an existing stream is not this watch.
-    pub async fn ensure_watch(
-        &self,
+    /// Like [`Frontend::ensure_stream`], but fails if an existing stream is not this watch.
+    pub async fn ensure(
+        self,
         ctx: &RequestContext,
         basin: &BasinName,
         name: StreamName,
@@ -83,12 +91,12 @@ impl Frontend {
             creator: Some(Creator::default()),
             ..Watch::default()
         };
-        self.provision_watch(ctx, basin, name, config, CreateMode::Ensure, watch)
+        self.provision(ctx, basin, name, config, CreateMode::Ensure, watch)
             .await
     }
 
-    async fn provision_watch(
-        &self,
+    async fn provision(
+        self,
         ctx: &RequestContext,
         basin: &BasinName,
         name: StreamName,
@@ -96,21 +104,21 @@ impl Frontend {
         mode: CreateMode,
         watch: Watch,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        self.admit()?;
+        self.frontend.admit()?;
         watch.spec.validate().map_err(ServiceError::invalid)?;
         config
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
-        if !self.watches_enabled().await? {
+        if !self.are_enabled().await? {
             return Err(ServiceError::invalid(needs_feature("a watch", Feature::Watches)));
         }
-        self.require_room_for(basin, &name)?;
-        let most = match self.limits.streams_max(basin) {
-            Some(most) => self.stream_limit(basin, &name, most).await?.for_group(),
+        self.frontend.require_room_for(basin, &name)?;
+        let most = match self.frontend.limits.streams_max(basin) {
+            Some(most) => self.frontend.stream_limit(basin, &name, most).await?.for_group(),
             None => None,
         };
-        let has_tenants = self.has_feature(Feature::WatchTenants).await?;
-        let now_ms = self.clock.later_ms();
+        let has_tenants = self.frontend.metadata.has_feature(Feature::WatchTenants).await?;
+        let now_ms = self.frontend.clock.later_ms();
         let subject = Subject::stream(basin, &name).with(Detail::Watch {
             watch: watch.spec.clone(),
         });
@@ -118,37 +126,43 @@ impl Frontend {
             create: command::CreateStream {
                 basin: basin.clone(),
                 name: name.clone(),
-                id: StreamId::new(now_ms, self.env.random_u128()),
+                id: StreamId::new(now_ms, self.frontend.env.random_u128()),
                 config,
                 class_name,
                 mode,
                 now_ms,
             },
             watch: Watch {
-                epoch: self.env.random_u128() as u64,
+                epoch: self.frontend.env.random_u128() as u64,
                 creator: watch.creator.filter(|_| has_tenants),
                 ..watch
             },
             most,
         };
         let reply = self
+            .frontend
+            .metadata
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await;
-        let reply = self.created(basin, &name, reply).await?;
-        self.refresh(&reply.stream).await?;
+        let reply = self.frontend.created(basin, &name, reply).await?;
+        self.frontend.refresh(&reply.stream).await?;
         Ok(provisioned_stream(&reply))
     }
 
     /// Whether a watch covers this stream whose creator had a shorter stream prefix than `scope_len`.
-    pub async fn has_wider_watch(
-        &self,
+    pub async fn has_wider(
+        self,
         basin: &BasinName,
         name: &StreamName,
         scope_len: usize,
     ) -> Result<bool, ServiceError> {
-        self.admit()?;
-        self.linearize().await?;
-        let watches = self.meta.state().watches_of(self.basin(basin)?.id, name);
+        self.frontend.admit()?;
+        self.frontend.metadata.linearize().await?;
+        let watches = self
+            .frontend
+            .meta
+            .state()
+            .watches_of(self.frontend.metadata.basin(basin)?.id, name);
         let watches = watches.map_err(|error| read_error(&error.into()))?;
         Ok(watches.iter().any(|(_, watch)| watch.scope_len() < scope_len))
     }
@@ -156,8 +170,8 @@ impl Frontend {
     /// A page of the streams that a watch reports, under the names in its events. Renews no TTL.
     ///
     /// Every stream that it looks at counts against `limited`, also one that it leaves out.
-    pub async fn list_watched(
-        &self,
+    pub async fn list(
+        self,
         ctx: &RequestContext,
         basin: &BasinName,
         name: &StreamName,
@@ -165,10 +179,12 @@ impl Frontend {
         limited: Option<&Limited>,
     ) -> Result<ListWatchedResponse, ServiceError> {
         // The tail comes first, so that the page includes every change that is reported only before it.
-        let (resolved, view) = self.owner_and_view(Lookup::existing(ctx, basin, name)).await?;
-        self.linearize().await?;
+        let (id, view) = self.frontend.view(Lookup::existing(ctx, basin, name)).await?;
+        self.frontend.metadata.linearize().await?;
         let record = self
-            .stream_record(resolved.stream)?
+            .frontend
+            .metadata
+            .stream(id)?
             .ok_or_else(|| stream_not_found(name))?;
         let not_a_watch = || ServiceError::invalid(format!("stream {name:?} is not a watch"));
         let watch = record.watch.as_deref().ok_or_else(not_a_watch)?;
@@ -183,7 +199,7 @@ impl Frontend {
             streams: Vec::new(),
             next_start_after: None,
         };
-        self.usage.basin_did(basin, Counter::ListStreams);
+        self.frontend.usage.basin_did(basin, Counter::ListStreams);
         let WatchSpec { prefix, strip_prefix } = &watch.spec;
         let [asked, after] =
             [request.prefix, request.start_after].map(|text| format!("{strip_prefix}{text}"));
@@ -192,7 +208,7 @@ impl Frontend {
         }
         let limited = limited.and_then(|it| Some((it, it.read_rate()?)));
         let affordable = limited.map_or(usize::MAX, |(_, rate)| rate as usize / LISTED_BYTES + 1);
-        let page = self.meta.state().list_stream_records(
+        let page = self.frontend.meta.state().list_stream_records(
             record.basin,
             prefix.max(&asked),
             &after,
@@ -226,7 +242,7 @@ impl Frontend {
 
     /// If the owner does not answer, the flushed state is enough: the flush of any later record queues an event.
     async fn current_event(
-        &self,
+        self,
         record: StreamRecord,
         deadline: Instant,
     ) -> Result<Option<Event>, ServiceError> {
@@ -234,7 +250,7 @@ impl Frontend {
             return Ok(None);
         }
         if let Some(open) = record.open.filter(|_| Instant::now() < deadline)
-            && let Ok(Some(channel)) = self.channels.get(open.channel)
+            && let Ok(Some(channel)) = self.frontend.channels.get(open.channel)
             && let Ok(Ok(view)) = timeout_at(deadline, ask_view(&channel, record.id)).await
         {
             return Ok(record.event_at(view.tail.seq_num, view.closed_at));
@@ -249,14 +265,4 @@ impl Frontend {
         }
         Ok(event)
     }
-
-    fn stream_record(&self, id: StreamId) -> Result<Option<StreamRecord>, ServiceError> {
-        self.meta
-            .state()
-            .stream_by_id(id)
-            .map_err(|error| read_error(&error.into()))
-    }
 }
-
-pub(super) const READ_ONLY: &str =
-    "the stream is a watch, which clients cannot append to, trim, fence, close or fork";

@@ -12,25 +12,27 @@ use millrace_server_base::error::ServiceError;
 use serde_json::json;
 use tokio::task::yield_now;
 
+use super::Accounts;
+use super::must_exist;
 use super::{
     AccountStatus, Effect, LocationAction, LocationRequest, LocationResponse, LocationStatus, NO_ACCOUNT,
 };
 use crate::audit::{Detail, Subject};
-use crate::clusters::{Peer, PeerCall, PeerError, Sender, Status, storage, unavailable};
+use crate::clusters::{Peer, PeerCall, PeerError, Sender, storage, unavailable};
 use crate::context::RequestContext;
-use crate::operations::Frontend;
-use crate::operations::locations::must_exist;
-use crate::operations::quotas::needs_feature;
+use crate::metadata::needs_feature;
 
-impl Frontend {
+impl Accounts {
     pub async fn change_locations(
         &self,
         ctx: &RequestContext,
         request: LocationRequest,
         requires_tokens: bool,
     ) -> Result<LocationResponse, ServiceError> {
-        self.admit()?;
-        if !self.has_feature(Feature::Locations).await? {
+        if self.lifecycle.is_draining() {
+            return Err(ServiceError::draining());
+        }
+        if !self.metadata.has_feature(Feature::Locations).await? {
             return Err(ServiceError::invalid(needs_feature(
                 "joining clusters",
                 Feature::Locations,
@@ -69,6 +71,7 @@ impl Frontend {
             }
         };
         let entry = self
+            .metadata
             .audit
             .begin(
                 ctx.actor(),
@@ -147,7 +150,12 @@ impl Frontend {
     async fn basins_by_location(&self) -> Result<BTreeMap<LocationName, Vec<BasinName>>, ServiceError> {
         let (mut basins, mut after) = (BTreeMap::<_, Vec<_>>::new(), String::new());
         loop {
-            let page = self.meta.state().list_directory("", &after, 0).map_err(storage)?;
+            let page = self
+                .metadata
+                .meta
+                .state()
+                .list_directory("", &after, 0)
+                .map_err(storage)?;
             for (name, entry) in page.items {
                 after = name.to_string();
                 basins.entry(entry.location).or_default().push(name);
@@ -170,6 +178,7 @@ impl Frontend {
         );
         loop {
             let page = self
+                .metadata
                 .meta
                 .state()
                 .at_once(|view| view.list_access_tokens("", &after, 0))
@@ -209,7 +218,7 @@ impl Frontend {
         if roster.invitations.iter().all(|it| it.location != *location) {
             must_exist(roster, location)?;
         }
-        if *location == roster.home || self.ask::<Status>(location, PeerCall::Status).await.is_ok() {
+        if *location == roster.home || self.status_of(location).await.is_ok() {
             return Err(ServiceError::invalid(format!(
                 "location {location} is running; run `millrace location leave` on it, or stop it first"
             )));
@@ -251,7 +260,12 @@ impl Frontend {
             ));
         }
         let tells_home = account.is_connected() && home != location;
-        let revocations = self.meta.state().local_revocations(usize::MAX).map_err(storage)?;
+        let revocations = self
+            .metadata
+            .meta
+            .state()
+            .local_revocations(usize::MAX)
+            .map_err(storage)?;
         let mut effects = vec![
             Effect::new("location_leaves", "locations that leave the account").of([location]),
             self.lost_tokens(|_| home != location).await?,
@@ -310,9 +324,9 @@ impl Frontend {
     }
 
     /// Removes a member that has left, once its URL confirms that.
-    pub(super) async fn release_member(&self, sender: &Sender) -> Result<(), ServiceError> {
+    pub(crate) async fn release_member(&self, sender: &Sender) -> Result<(), ServiceError> {
         if !matches!(
-            self.ask::<Status>(&sender.location, PeerCall::Status).await,
+            self.status_of(&sender.location).await,
             Err(PeerError::Rejected(_))
         ) {
             return Err(unavailable(

@@ -9,17 +9,17 @@ use millrace_api::config::{
     Named, Patch, RetentionPolicy, StreamConfig, StreamReconfiguration, TimestampingMode,
 };
 use millrace_api::error::ErrorCode;
+use millrace_api::id::NodeId;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::name::{BasinName, RequestToken, StreamName};
 use millrace_api::proto::{AppendInput, AppendRecord};
+use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::{MayPass, retry};
 use millrace_server_base::shared_settings::Keep;
-use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::Queued;
-use super::event::Event;
+use crate::audit::{Audit, Event, Queue, Queued};
 use crate::context::RequestContext;
 use crate::operations::Frontend;
 use crate::operations::types::{CreateBasin, CreateStream};
@@ -52,12 +52,14 @@ impl MayPass for AuditError {
 
 pub struct Writer {
     basin: BasinName,
-    events: mpsc::UnboundedReceiver<Queued>,
+    events: Queue,
 }
 
 impl Writer {
-    pub(super) fn new(basin: BasinName, events: mpsc::UnboundedReceiver<Queued>) -> Self {
-        Self { basin, events }
+    /// An audit log in this basin, and its writer.
+    pub fn new(basin: BasinName, node: NodeId, env: Env) -> (Audit, Self) {
+        let (audit, events) = Audit::new(basin.clone(), node, env);
+        (audit, Self { basin, events })
     }
 
     /// Creates the basin and the stream, if they are not there. Without a `retention` the stream keeps the one it has.
@@ -141,18 +143,6 @@ impl Writer {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn waiting(&mut self) -> Vec<Event> {
-        let mut events = Vec::new();
-        while let Ok(queued) = self.events.try_recv() {
-            events.extend(queued.event);
-            if let Some(written) = queued.written {
-                let _ = written.send(());
-            }
-        }
-        events
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use millrace_api::batch::AppendBatch;
 use millrace_api::id::StreamId;
 use millrace_api::name::BasinName;
@@ -9,9 +10,11 @@ use millrace_metadata::query::StreamRecord;
 use millrace_metadata::record::watch::{Event, Watch};
 use millrace_server_base::error::ServiceError;
 
-use super::append::encode;
+use super::encode::encode;
 use super::schedule::Path;
-use crate::operations::{Frontend, read_error};
+use super::stats::WatchStats;
+use crate::metadata::read_error;
+use crate::operations::Frontend;
 
 /// A live watch, as of now.
 pub struct Target {
@@ -39,17 +42,22 @@ impl Target {
     }
 }
 
+/// On `Ok`, every batch is durable at least once, in any order, or the watch is deleted.
 pub async fn write(
     frontend: &Frontend,
+    stats: &WatchStats,
     watch: StreamId,
     path: Path,
     batches: Vec<AppendBatch>,
 ) -> Result<(), ServiceError> {
     let events = batches.iter().map(AppendBatch::len).sum::<usize>() as u64;
-    let appended = frontend.append_events(watch, batches).await;
+    let appends = batches
+        .into_iter()
+        .map(|batch| frontend.append_by_id(watch, batch));
+    let appended = join_all(appends).await.into_iter().collect();
     match (&appended, path) {
         (Ok(()), _) => {
-            frontend.watch_stats.written[path as usize].inc_by(events);
+            stats.written[path as usize].inc_by(events);
         }
         (Err(_), Path::Prompt) => frontend.channels.prompt_events().queues.lock().dropped += events,
         (Err(_), Path::Outbox) => {}
@@ -63,18 +71,19 @@ pub async fn write(
 /// consumer would only see the late event, so the deletion is repeated after it.
 pub async fn write_prompt(
     frontend: Arc<Frontend>,
+    stats: WatchStats,
     (id, watch): (StreamId, Watch),
     events: Vec<(StreamId, Event)>,
     batches: Vec<AppendBatch>,
 ) -> Result<(), ServiceError> {
-    let written = write(&frontend, id, Path::Prompt, batches).await;
+    let written = write(&frontend, &stats, id, Path::Prompt, batches).await;
     let [_, deleted] = split_by_deletion(&frontend, events)?;
     let deleted = deleted.into_iter().map(|(_, event)| Event {
         deleted: true,
         ..event
     });
     let batches = encode(&watch, false, &Vec::from_iter(deleted));
-    written.and(write(&frontend, id, Path::Prompt, batches).await)
+    written.and(write(&frontend, &stats, id, Path::Prompt, batches).await)
 }
 
 /// Returns the events of live streams, and those of deleted ones.
@@ -85,7 +94,8 @@ pub fn split_by_deletion(
     let mut split = [Vec::new(), Vec::new()];
     for (stream, event) in events {
         let is_deleted = frontend
-            .stream_record(stream)?
+            .metadata
+            .stream(stream)?
             .is_none_or(|it| it.deletion.is_some());
         split[usize::from(is_deleted)].push((stream, event));
     }

@@ -20,10 +20,12 @@ use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use tokio::time::{Instant, sleep_until};
 
-use super::append::encode;
+use super::encode::encode;
 use super::job::{self, Target};
 use super::schedule::{Path, Schedule, Ticket, Wait};
-use crate::operations::{Frontend, change_error, read_error};
+use super::stats::WatchStats;
+use crate::metadata::{change_error, read_error};
+use crate::operations::Frontend;
 
 /// Events gather for this long between rounds, because an append costs much more than an event.
 const ROUND_INTERVAL: Duration = Duration::from_millis(40);
@@ -51,6 +53,7 @@ enum Step {
 
 pub struct Publisher {
     frontend: Arc<Frontend>,
+    stats: WatchStats,
     schedule: Schedule,
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
     /// They wait for the one entry that is in flight, so that watches never fill the queue of proposals.
@@ -65,7 +68,7 @@ pub struct Publisher {
 
 impl Publisher {
     /// Waiting events get `event_bytes` of memory, and so do the jobs of each path.
-    pub fn new(frontend: Arc<Frontend>, event_bytes: usize) -> Self {
+    pub fn new(frontend: Arc<Frontend>, stats: WatchStats, event_bytes: usize) -> Self {
         frontend
             .channels
             .prompt_events()
@@ -74,6 +77,7 @@ impl Publisher {
             .set_capacity(event_bytes);
         Self {
             frontend,
+            stats,
             schedule: Schedule::new(event_bytes),
             steps: FuturesUnordered::new(),
             to_forget: VecDeque::new(),
@@ -136,7 +140,7 @@ impl Publisher {
             let Ok(room) = self.schedule.room(id, shares, Path::Prompt, now) else {
                 continue;
             };
-            let record = frontend.stream_record(id)?;
+            let record = frontend.metadata.stream(id)?;
             let target = record.as_ref().map(|it| Target::of(&frontend, it)).transpose()?;
             let watch = record.and_then(|it| it.watch);
             let Some(watch) = watch.filter(|_| target.flatten().is_some_and(|it| !it.is_full)) else {
@@ -147,7 +151,13 @@ impl Publisher {
             let [events, _] = job::split_by_deletion(&frontend, events)?;
             let batches = encode(&watch, false, events.iter().map(|(_, event)| event));
             let ticket = self.schedule.start((id, shares), Path::Prompt, size(&batches));
-            let written = job::write_prompt(frontend.clone(), (id, *watch), events, batches);
+            let written = job::write_prompt(
+                frontend.clone(),
+                self.stats.clone(),
+                (id, *watch),
+                events,
+                batches,
+            );
             self.then(written.map(|result| Step::Written(ticket, result.map(|()| None))));
         }
         Ok(())
@@ -178,7 +188,7 @@ impl Publisher {
         if let Ok(shares) = outbox.shares[..].try_into() {
             return Ok(shares);
         }
-        let record = self.frontend.stream_record(id)?;
+        let record = self.frontend.metadata.stream(id)?;
         // Purged watches have no tenant.
         Ok(record
             .and_then(|it| Some(it.watch?.shares(it.basin)))
@@ -193,7 +203,7 @@ impl Publisher {
         now: Instant,
     ) -> Result<(), ServiceError> {
         let frontend = self.frontend.clone();
-        let target = frontend.stream_record(id)?.map(|it| Target::of(&frontend, &it));
+        let target = frontend.metadata.stream(id)?.map(|it| Target::of(&frontend, &it));
         let target = target.transpose()?.flatten();
         let is_full = target.as_ref().is_some_and(|it| it.is_full);
         if is_full && waits_for_room(outbox, has_tenants(&frontend)) {
@@ -211,7 +221,7 @@ impl Publisher {
         {
             batches = encode(watch, page.outbox.has_new_epoch, &page.events);
             if page.outbox.has_overflowed {
-                frontend.watch_stats.overflowed(&target.basin, &record.name);
+                self.stats.overflowed(&target.basin, &record.name);
             }
         }
         let mut ticket = self.schedule.start((id, shares), Path::Outbox, page.bytes);
@@ -222,11 +232,12 @@ impl Publisher {
             command: page.forget,
             is_dropped: is_full,
         });
+        let stats = self.stats.clone();
         self.then(async move {
             if let Some(forget) = forget.take_if(|_| planted(Bug::OutboxForgottenEarly)) {
                 let _ = frontend.meta.propose(forget.command).await;
             }
-            let written = job::write(&frontend, id, Path::Outbox, batches).await;
+            let written = job::write(&frontend, &stats, id, Path::Outbox, batches).await;
             Step::Written(ticket, written.map(|()| forget))
         });
         Ok(())

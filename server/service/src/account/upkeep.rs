@@ -11,12 +11,12 @@ use millrace_metadata::version::Version;
 use millrace_server_base::error::ServiceError;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Accounts;
 use crate::audit::Subject;
 use crate::auth::Auth;
 use crate::clusters::{Encoded, PeerCall, PeerError, Problem, Status, storage};
 use crate::context::RequestContext;
-use crate::operations::cascade::audited;
-use crate::operations::{Frontend, change_error};
+use crate::metadata::change_error;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
@@ -27,9 +27,9 @@ const PAGE: usize = 256;
 /// When each open reservation was first seen, by its ID.
 type Reservations = BTreeMap<u128, Instant>;
 
-impl Frontend {
+impl Accounts {
     /// Never returns.
-    pub async fn keep_account(&self, auth: Auth) {
+    pub async fn run(&self, auth: Auth) {
         tokio::join!(self.keep_reporting(), self.keep_checking_members(auth));
     }
 
@@ -42,7 +42,7 @@ impl Frontend {
                     it.cursor.copy_after.is_none()
                 })
                 .await;
-            let mut changes = self.meta.account_changed();
+            let mut changes = self.metadata.meta.account_changed();
             let reported = self
                 .report_revocations()
                 .await
@@ -66,6 +66,7 @@ impl Frontend {
         let (mut after, mut open, mut disowned) = (None, Reservations::new(), None);
         loop {
             let page = self
+                .metadata
                 .meta
                 .state()
                 .unreported_basins(after.as_ref(), PAGE)
@@ -73,7 +74,12 @@ impl Frontend {
             after = page.get(PAGE - 1).map(|(name, _)| name.clone());
             let mut names = Vec::new();
             for (name, unreported) in page {
-                let entry = self.meta.state().directory_entry(&name).map_err(storage)?;
+                let entry = self
+                    .metadata
+                    .meta
+                    .state()
+                    .directory_entry(&name)
+                    .map_err(storage)?;
                 match entry {
                     Some(entry) if entry.location != account.location => {
                         disowned = Some(format!(
@@ -84,7 +90,7 @@ impl Frontend {
                     Some(entry)
                         if entry.is_reserved()
                             && unreported.closed.is_none()
-                            && self.basin(&name).is_err() =>
+                            && self.metadata.basin(&name).is_err() =>
                     {
                         let since = reservations.get(&entry.id).copied().unwrap_or_else(Instant::now);
                         open.insert(entry.id, since);
@@ -96,11 +102,7 @@ impl Frontend {
                 }
             }
             if !names.is_empty() {
-                self.ask_home::<()>(PeerCall::Reconcile {
-                    location: account.location.clone(),
-                    names,
-                })
-                .await?;
+                self.reconcile_at_home(&account.location, names).await?;
             }
             if after.is_none() {
                 *reservations = open;
@@ -113,18 +115,31 @@ impl Frontend {
     /// Passes on to the home the revocations that were made here.
     pub(crate) async fn report_revocations(&self) -> Result<(), ServiceError> {
         loop {
-            let Some(revocation) = self.meta.state().local_revocations(1).map_err(storage)?.pop() else {
+            let Some(revocation) = self
+                .metadata
+                .meta
+                .state()
+                .local_revocations(1)
+                .map_err(storage)?
+                .pop()
+            else {
                 return Ok(());
             };
-            self.ask_home::<()>(PeerCall::Revoke(Encoded(revocation.clone())))
-                .await?;
+            match self.home()? {
+                Some(home) => {
+                    self.clusters
+                        .call::<()>(&home, &PeerCall::Revoke(Encoded(revocation.clone())))
+                        .await?;
+                }
+                None => self.revoke_for_member(revocation.clone()).await?,
+            }
             // Otherwise an earlier reply of the home could bring the token back.
             self.wait_for_mirror().await?;
             self.commit(ForgetRevocation { revocation }).await?;
         }
     }
 
-    pub(super) async fn revoke_for_member(
+    pub(crate) async fn revoke_for_member(
         &self,
         LocalRevocation { token, cascade, .. }: LocalRevocation,
     ) -> Result<(), ServiceError> {
@@ -132,13 +147,14 @@ impl Frontend {
         self.latest_home().await?;
         if cascade {
             while !self
+                .metadata
                 .propose(
                     ctx,
                     RevokeTokenTree {
                         top: token.clone(),
                         by: None,
                     },
-                    audited,
+                    Subject::revoked,
                 )
                 .await
                 .map_err(failed)?
@@ -146,23 +162,25 @@ impl Frontend {
             {}
         }
         let found = self
+            .metadata
             .meta
             .state()
             .at_once(|view| view.access_token(&token.id))
             .map_err(storage)?;
         if let Some(found) = found.filter(|it| it.as_issuer() == token) {
             let noted = move |_: &_| Some((Operation::RevokeAccessToken, Subject::access_token(&token.id)));
-            self.propose(
-                ctx,
-                RevokeToken {
-                    id: found.id,
-                    secret_hash: found.secret_hash,
-                    by: None,
-                },
-                noted,
-            )
-            .await
-            .map_err(failed)?;
+            self.metadata
+                .propose(
+                    ctx,
+                    RevokeToken {
+                        id: found.id,
+                        secret_hash: found.secret_hash,
+                        by: None,
+                    },
+                    noted,
+                )
+                .await
+                .map_err(failed)?;
         }
         Ok(())
     }
@@ -174,7 +192,7 @@ impl Frontend {
                 .roster
                 .clusters
                 .iter()
-                .map(|it| self.ask(&it.location, PeerCall::Status)),
+                .map(|it| self.status_of(&it.location)),
         )
         .await
     }

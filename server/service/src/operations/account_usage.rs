@@ -72,7 +72,8 @@ impl Frontend {
         let others = Vec::from_iter(
             locations.filter(|it| **it != account.location && only.as_ref().is_none_or(|only| only == *it)),
         );
-        let parts: Vec<Vec<Metric>> = try_join_all(others.into_iter().map(|it| self.ask(it, call()))).await?;
+        let parts: Vec<Vec<Metric>> =
+            try_join_all(others.into_iter().map(|it| self.accounts.ask(it, call()))).await?;
         for part in parts.iter().flatten() {
             sums.iter_mut().for_each(|sum| add(sum, part));
         }

@@ -17,10 +17,10 @@ use millrace_metadata::state::table::{AccessTokens, Directory, Table};
 use millrace_metadata::version::Version;
 use millrace_server_base::error::ServiceError;
 
+use super::Accounts;
 use super::locations::must_stay_off;
 use super::{Effect, LocationResponse};
 use crate::clusters::{Credential, Encoded, Enrollment, Peer, PeerCall, PeerError, Sender, Status, storage};
-use crate::operations::Frontend;
 
 const CODE_PREFIX: &str = "millrace_join_";
 const CODE_LIFETIME_MS: u64 = 24 * 3600 * 1000;
@@ -31,7 +31,7 @@ const URL_LEN_MAX: usize = 300;
 
 type Enrolled = (Encoded<Roster>, Encoded<MirrorCursor>);
 
-impl Frontend {
+impl Accounts {
     /// Founds an account if this cluster has none.
     pub(super) async fn invite(
         &self,
@@ -101,7 +101,7 @@ impl Frontend {
 
     fn new_account(&self, url: String, requires_tokens: bool) -> Result<Account, ServiceError> {
         let (location, secret) = (self.location.clone(), ClusterSecret(self.env.random_u128()));
-        let version = self.meta.state().version().map_err(storage)?;
+        let version = self.metadata.meta.state().version().map_err(storage)?;
         let roster = Roster {
             serial: 0,
             home: location.clone(),
@@ -112,7 +112,7 @@ impl Frontend {
                 url,
                 secret_hash: secret.hash(),
                 version,
-                audit: self.audit.basin(),
+                audit: self.metadata.audit.basin(),
                 must_rejoin: false,
             }],
             invitations: Vec::new(),
@@ -135,7 +135,7 @@ impl Frontend {
     }
 
     /// The home's part of joining.
-    pub(super) async fn enroll(
+    pub(crate) async fn enroll(
         &self,
         sender: &Sender,
         joining: Enrollment,
@@ -152,10 +152,7 @@ impl Frontend {
             )));
         }
         let holder = roster.cluster(location).map(|it| it.secret_hash);
-        if holder.is_some()
-            && holder != joining.previous
-            && self.ask::<Status>(location, PeerCall::Status).await.is_ok()
-        {
+        if holder.is_some() && holder != joining.previous && self.status_of(location).await.is_ok() {
             return Err(ServiceError::invalid(format!(
                 "another cluster is running as location {location}; stop it first"
             )));
@@ -237,13 +234,13 @@ impl Frontend {
                 "the code is for location {location}, but this cluster is {own}; use a code for {own}, or {remedy}"
             )));
         }
-        let version = self.meta.state().version().map_err(storage)?.0;
+        let version = self.metadata.meta.state().version().map_err(storage)?.0;
         let mut enrollment = Enrollment {
             secret_hash: None,
             previous,
             version,
             requires_tokens,
-            audit: self.audit.basin(),
+            audit: self.metadata.audit.basin(),
             basins: Vec::new(),
         };
         let (Encoded(roster), Encoded(cursor)): Enrolled = self
@@ -291,13 +288,7 @@ impl Frontend {
                 "the account's tokens and basin names are still being copied ({error})"
             ));
         }
-        if let Err(error) = self
-            .ask_home::<()>(PeerCall::Reconcile {
-                location,
-                names: Vec::new(),
-            })
-            .await
-        {
+        if let Err(error) = self.reconcile_at_home(&location, Vec::new()).await {
             response.warnings.push(format!("the home failed to call this cluster ({error}); if the URL is wrong, add the location and join again"));
         }
         Ok(response)
@@ -369,6 +360,7 @@ impl Frontend {
                     .and_then(|key| AccessTokens::decode(&key, &value))
                     .map_err(unreadable)?;
                 if self
+                    .metadata
                     .meta
                     .state()
                     .access_token_like(&token.secret_hash)
@@ -400,7 +392,12 @@ impl Frontend {
     ) -> Result<[Effect; 2], ServiceError> {
         let (mut clashes, mut after, mut has_more) = (Vec::new(), String::new(), true);
         while has_more {
-            let page = self.meta.state().list_basins("", &after, 0).map_err(storage)?;
+            let page = self
+                .metadata
+                .meta
+                .state()
+                .list_basins("", &after, 0)
+                .map_err(storage)?;
             has_more = page.has_more;
             for basin in page.items {
                 after = basin.name.to_string();
