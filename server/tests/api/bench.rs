@@ -294,7 +294,7 @@ async fn a_server_that_leaves_in_the_middle_fails_the_run() {
     let run = tokio::time::timeout(PATIENCE, measure_quietly(&plan));
     let leave = async {
         eventually("the run appends", async || {
-            let (_, metrics) = http_get(node.addr, "/metrics", None).await;
+            let (_, metrics) = http_get(node.owner, "/metrics", None).await;
             let appends = metrics
                 .lines()
                 .find_map(|line| line.strip_prefix("millrace_channel_appends_total "));

@@ -349,6 +349,7 @@ async fn a_member_starts_without_its_home_and_creates_its_new_basins_later() {
     .unwrap();
     // The account requires tokens although this node's settings no longer do.
     let member = TestNode::start_in(&dir.path().join("eu"), |it| {
+        it.location = Some("eu".into());
         (it.init_file, it.audit) = (Some(init), "new-audit".parse().ok());
     });
     Caller::at(member.addr)

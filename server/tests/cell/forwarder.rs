@@ -7,11 +7,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use millrace_api::name::BasinName;
 use millrace_jepsen::live::ports::Ports;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{AuthMode, Settings};
 use millrace_server_service::account::{LocationAction, LocationRequest, LocationResponse};
 use millrace_server_service::context::RequestContext;
+use millrace_server_service::operations::types::CreateBasin;
 
 use super::thread::NodeThread;
 use super::{PATIENCE, free_ports, settings};
@@ -46,6 +48,7 @@ impl Forwarder {
             tls_self: owner.tls_self.take(),
             location: Some(LOCATION.into()),
             auth: owner.auth,
+            auth_metrics: owner.auth_metrics,
             basin_domain: owner.basin_domain.clone(),
             connections_max: owner.connections_max,
             console: owner.console,
@@ -63,10 +66,12 @@ impl Forwarder {
     pub fn start(owner: &NodeThread, own: Settings) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let requires_tokens = own.auth == Some(AuthMode::Tokens);
-        let mut own = own.over(settings(dir.path(), |it| it.store = None));
-        // It would create that basin itself unless it has joined.
-        let default_basin = own.default_basin.take();
-        let mut node = NodeThread::start(own.clone(), Env::system(), None);
+        if let Some(basin) = &own.default_basin {
+            // Otherwise the cluster that gets the first request would create it, and nothing would be forwarded.
+            ensure_basin(owner, BasinName::new(basin.as_str()).unwrap());
+        }
+        let own = own.over(settings(dir.path(), |it| it.store = None));
+        let node = NodeThread::start(own, Env::system(), None);
         let proxy = has("MILLRACE_FORWARDED_PROXY", "haproxy").then(|| Proxy::start(owner.addr));
         let add = LocationAction::Add {
             location: LOCATION.parse().unwrap(),
@@ -79,17 +84,21 @@ impl Forwarder {
         };
         let code = change(owner, add, requires_tokens).code.unwrap();
         change(&node, LocationAction::Join { code }, requires_tokens);
-        if default_basin.is_some() {
-            (own.default_basin, own.http_addr) = (default_basin, Some(node.addr));
-            drop(node);
-            node = NodeThread::start(own, Env::system(), None);
-        }
         Self {
             node,
             _proxy: proxy,
             _dir: dir,
         }
     }
+}
+
+fn ensure_basin(node: &NodeThread, basin: BasinName) {
+    let ensured = node.call(async move |frontend| {
+        frontend
+            .ensure_basin(RequestContext::internal(), basin, CreateBasin::default())
+            .await
+    });
+    ensured.expect("the owner creates the default basin");
 }
 
 fn change(node: &NodeThread, action: LocationAction, requires_tokens: bool) -> LocationResponse {

@@ -113,8 +113,8 @@ async fn counts_are_exact_over_both_protocols_and_a_restart() {
     assert!(streamed.sum("streaming") >= 2);
     let operations = Metrics::of(node.addr, &format!("/{basin}"), "basin-ops").await;
     assert_eq!(operations.sum("create-stream"), 1);
-    let account = Metrics::of(node.addr, "", "account-ops").await;
-    assert_eq!(account.sum("create-basin"), 1);
+    let account = async || Metrics::of(node.addr, "", "account-ops").await;
+    settles(1, async || account().await.sum("create-basin")).await;
 
     let stored = async |path: String| {
         Metrics::of(node.addr, &path, "storage")

@@ -187,6 +187,7 @@ async fn a_follower_at_the_tail_gets_the_same_events_as_a_reader_that_comes_late
         // Each response has its own cursor.
         let parts = text
             .trim_start_matches(":\n\n")
+            .trim_end_matches(":\n\n")
             .split(',')
             .filter(|it| !it.contains("streamCursor"));
         parts.collect::<String>()

@@ -178,8 +178,10 @@ async fn api_130_the_batch_that_reaches_the_tail_says_so_wherever_it_comes_from(
             );
         }
         let events = listen(&api, &format!("{records}?seq_num=3"), PATIENCE, "\"seq_num\":4").await;
+        // A heartbeat may follow in the same chunk.
+        let (before, _) = events.split_once("\"seq_num\":4").expect("the tail");
         assert!(
-            events.starts_with("event: batch\n") && !events.contains("ping"),
+            before.starts_with("event: batch\n") && !before.contains("ping"),
             "{place}"
         );
     }

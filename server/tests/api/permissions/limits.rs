@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::table::{Effect, FORK, Request, Row, Setup, rows};
 use super::trial::{Trial, check_all, counters, expect, is_session, pairs};
 use super::world::issue;
+use crate::cell::is_forwarded;
 use crate::http::access_tokens::{ROOT, node};
 use crate::transport::*;
 
@@ -131,7 +132,10 @@ async fn is_stopped(trial: &Trial<'_>, limit: Limit) {
         expect(trial.revoked_during(trial.send(&garbled)).await, "authn", case);
     } else if is_rate || limit == Sessions {
         expect(trial.send(api).await, "rate_limited", case);
-        if limit == AppendBytes && !is_session && !matches!(row.request, Request::Durable(Durable(.., ""))) {
+        let has_body = !matches!(row.request, Request::Durable(Durable(.., "")));
+        // A forwarder reads a gRPC message to find its basin, before the owner's limits apply.
+        let is_read_first = is_forwarded() && api.transport.is_grpc();
+        if limit == AppendBytes && !is_session && has_body && !is_read_first {
             let mut garbled = garbled;
             if api.transport.is_grpc() {
                 garbled.options.headers = vec![("grpc-encoding", "gzip".into())];

@@ -13,6 +13,7 @@ mod trial;
 mod world;
 
 use std::cell::RefCell;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
@@ -25,6 +26,7 @@ use tokio::time::{sleep, timeout};
 use self::scopes::{Grant, Least, least, too_narrow, without};
 use self::table::{PUBLIC, Reach, Request, Row, Setup, rows};
 use self::world::{World, issue};
+use crate::cell::is_forwarded;
 use crate::http::access_tokens::{ROOT, node};
 use crate::http::support::unique;
 use crate::locations::{join, wait_until_refused};
@@ -51,9 +53,10 @@ async fn every_request_needs_exactly_the_permissions_of_its_row() {
         settings.auth_metrics = Some(true);
         settings.audit = Some(AUDIT.parse().unwrap());
     });
-    let (checker, rows) = (&Checker::new(node.addr, None).await, rows());
+    let member = is_forwarded().then(|| Caller::at(node.addr));
+    let (checker, rows) = (&Checker::new(node.addr, member).await, rows());
     checker.check_all(&rows).await;
-    checker.reserves_location_changes().await;
+    checker.reserves_location_changes(node.owner).await;
     for path in PUBLIC {
         checker
             .anybody
@@ -81,7 +84,7 @@ async fn every_request_needs_exactly_the_permissions_of_its_row() {
 #[tokio::test]
 async fn a_forwarded_request_needs_the_same_permissions() {
     let (home, member) = (
-        node(|it| it.location = Some("us".into())),
+        node(|it| it.location = Some("local".into())),
         node(|it| (it.location, it.audit) = (Some("eu".into()), AUDIT.parse().ok())),
     );
     join(&home, "eu", &member).await;
@@ -116,7 +119,7 @@ fn transports(row: &Row) -> Vec<Transport> {
 }
 
 impl Checker {
-    async fn new(addr: std::net::SocketAddr, member: Option<Caller>) -> Self {
+    async fn new(addr: SocketAddr, member: Option<Caller>) -> Self {
         let (root, anybody) = (Caller::at(addr).with_token(ROOT), Caller::at(addr));
         let revoked = issue(&root, "revoked", &Scope::all().into()).await;
         root.ok(Call::RevokeToken("revoked".into())).await;
@@ -151,14 +154,15 @@ impl Checker {
     }
 
     /// These two routes have no operation: one needs all permissions, and no token opens the other.
-    async fn reserves_location_changes(&self) {
+    async fn reserves_location_changes(&self, owner: SocketAddr) {
         let leave = || Call::Http(Method::POST, "/v1/account", json!({"action": "leave"}));
         for operation in Operation::ALL {
             let secret = issue(&self.root, &unique("almost"), &without(*operation)).await;
             self.anybody.with_token(&secret).refuses(leave(), DENIED).await;
         }
         self.anybody.refuses(leave(), "authn").await;
-        self.root.refuses(leave(), "invalid").await;
+        // A forwarder is a member, which could leave.
+        self.root.moved_to(owner).refuses(leave(), "invalid").await;
         self.anybody
             .with_token(ROOT)
             .refuses(
