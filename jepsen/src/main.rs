@@ -247,7 +247,7 @@ struct Hostile {
     /// Minimum time of all phases together. A phase must exceed a minute to reach the deadlines of a node
     #[arg(long, default_value_t = 450, value_name = "N")]
     seconds: u64,
-    /// Run only kinds whose names begin with this, such as stall, flood, idle, unread, followers, watches or stall-body-drip-grpc
+    /// Run only kinds whose names begin with this, such as stall, flood, idle, unread, tokens, followers, watches or stall-body-drip-grpc
     #[arg(long, value_delimiter = ',', value_name = "KIND")]
     only: Vec<String>,
     /// Connections, requests and pieces of 64 KiB per second, of all misbehaving clients together

@@ -9,7 +9,10 @@ use super::request::Request;
 use super::{CONNECTIONS_MAX, frames};
 
 /// The name of every kind begins with one of these.
-pub(super) const GROUPS: [&str; 4] = ["stall", "flood", "idle", "unread"];
+pub(super) const GROUPS: [&str; 5] = ["stall", "flood", "idle", "unread", "tokens"];
+
+/// The requests that a client keeps open on an HTTP/2 connection, and the tokens of [`Token::Many`].
+pub(super) const STREAMS: usize = 200;
 
 /// More connections than a node admits.
 const CROWD: usize = CONNECTIONS_MAX + CONNECTIONS_MAX / 4;
@@ -44,6 +47,8 @@ pub(super) enum Token {
     Reader,
     /// May also append to it.
     Writer,
+    /// The same, with another token for each HTTP/2 stream. All have one issuer.
+    Many,
 }
 
 /// How a request is sent.
@@ -96,6 +101,8 @@ pub(super) struct Kind {
     pub needs: Token,
     pub wire: Wire,
     pub request: Request,
+    /// With [`Token::Many`], the secret for each HTTP/2 stream. `request` then has none.
+    pub secrets: Vec<String>,
     pub then: Then,
     pub reading: Reading,
     pub proof: Proof,
@@ -108,13 +115,14 @@ pub(super) struct Kind {
 }
 
 impl Token {
-    pub const ALL: [Self; 3] = [Self::None, Self::Reader, Self::Writer];
+    pub const ALL: [Self; 4] = [Self::None, Self::Reader, Self::Writer, Self::Many];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Reader => "reader",
             Self::Writer => "writer",
+            Self::Many => "many",
         }
     }
 }
@@ -123,7 +131,7 @@ impl Kind {
     /// Opens many requests and keeps them open.
     fn holding(name: impl Into<String>, needs: Token, wire: Wire, request: Request, then: Then) -> Self {
         let (connections, requests) = match wire {
-            Wire::Http2 => (1, 200),
+            Wire::Http2 => (1, STREAMS),
             Wire::Http1 | Wire::Raw(_) => (8, 1),
         };
         Self {
@@ -131,6 +139,7 @@ impl Kind {
             needs,
             wire,
             request,
+            secrets: Vec::new(),
             then,
             reading: Reading::All,
             proof: Proof::Sent,
@@ -177,7 +186,7 @@ impl Kind {
 }
 
 pub(super) fn all() -> Vec<Kind> {
-    [stalls(), floods(), idlers(), unread()].concat()
+    [stalls(), floods(), idlers(), unread(), many_tokens()].concat()
 }
 
 fn stalls() -> Vec<Kind> {
@@ -405,6 +414,16 @@ fn unread() -> Vec<Kind> {
         }
     }
     kinds
+}
+
+/// A forwarder separates uploads by token, for up to 128 connections.
+fn many_tokens() -> Vec<Kind> {
+    let upload =
+        |name: &str, request: Request| Kind::holding(name, Token::Many, Wire::Http2, request, Then::Stall);
+    vec![
+        upload("tokens-sessions", calls::s2s_session(0)).proof(Proof::Success),
+        upload("tokens-bodies", Append::Json.large().truncated(BEGINNING)),
+    ]
 }
 
 #[cfg(test)]

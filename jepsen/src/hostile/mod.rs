@@ -137,8 +137,11 @@ impl Run {
     }
 
     async fn run_kinds(&self, kinds: Vec<Kind>, told: &mut impl FnMut(&Phase)) -> anyhow::Result<Report> {
-        let (cluster, secrets) =
+        let (cluster, mut secrets) =
             setup::start(self, vec![format!("--connections-max={CONNECTIONS_MAX}")]).await?;
+        if kinds.iter().any(|kind| kind.needs == Token::Many) {
+            secrets.issue_many(cluster.http(0)).await?;
+        }
         let mut stage = Stage::new(cluster, secrets.tenant, self.memory_bound_mib)?;
 
         let mut rng = SmallRng::seed_from_u64(self.seed);

@@ -24,8 +24,7 @@ pub(super) async fn connection(offender: &Offender, node: SocketAddr) -> io::Res
     }
     let handshake = builder.handshake::<_, Bytes>(socket).await;
     let (sender, connection) = handshake.map_err(io::Error::other)?;
-    let streams =
-        (0..offender.kind.requests).map(|number| keep_requesting(offender, sender.clone(), number == 0));
+    let streams = (0..offender.kind.requests).map(|number| keep_requesting(offender, sender.clone(), number));
     tokio::select! {
         _ = connection => {}
         _ = join_all(streams) => {}
@@ -35,14 +34,18 @@ pub(super) async fn connection(offender: &Offender, node: SocketAddr) -> io::Res
 
 /// Sends one request after another, until the connection takes no more.
 ///
-/// The first request of a connection `has_turn` already. Queued behind a crowd's other connections, it would come only
+/// The first request of a connection has its turn already. Queued behind a crowd's other connections, it would come only
 /// after the node has evicted its own.
 async fn keep_requesting(
     offender: &Offender,
     mut sender: SendRequest<Bytes>,
-    mut has_turn: bool,
+    number: usize,
 ) -> io::Result<()> {
-    let request = &offender.kind.request;
+    let mut has_turn = number == 0;
+    let mut request = offender.kind.request.clone();
+    if let Some(secret) = offender.kind.secrets.get(number) {
+        request = request.token(secret);
+    }
     let has_body = request.method != "GET";
     loop {
         if !std::mem::take(&mut has_turn) {

@@ -26,7 +26,7 @@ pub struct Report {
 pub struct Achieved {
     /// The kind of misbehavior.
     pub kind: String,
-    /// `none`, `reader` or `writer`.
+    /// `none`, `reader`, `writer` or `many`.
     pub token: &'static str,
     /// Its counts.
     #[serde(flatten)]

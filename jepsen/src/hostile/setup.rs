@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Run;
 use super::calls::{self, JSON};
-use super::kinds::{Kind, Token};
+use super::kinds::{Kind, STREAMS, Token};
 use super::request::Request;
 use super::tenant::basin_at;
 use crate::live::cluster::{Cluster, Plan};
@@ -31,17 +31,31 @@ pub(super) struct Secrets {
     pub root: String,
     reader: String,
     writer: String,
+    many: Vec<String>,
 }
 
 impl Secrets {
     /// The kind with this token in its request.
     pub fn sign(&self, mut kind: Kind, token: Token) -> Kind {
-        kind.request = match token {
-            Token::None => kind.request,
-            Token::Reader => kind.request.token(&self.reader),
-            Token::Writer => kind.request.token(&self.writer),
-        };
+        match token {
+            Token::None => {}
+            Token::Reader => kind.request = kind.request.token(&self.reader),
+            Token::Writer => kind.request = kind.request.token(&self.writer),
+            Token::Many => kind.secrets.clone_from(&self.many),
+        }
         kind
+    }
+
+    /// Issues the tokens of [`Token::Many`].
+    pub async fn issue_many(&mut self, node: SocketAddr) -> anyhow::Result<()> {
+        let (streams, ops) = ((calls::BASIN, ""), ["append", "issue-access-token"]);
+        let issuer = issue(node, &self.root, "team", streams, &ops).await?;
+        for number in 0..STREAMS {
+            let id = format!("team-{number}");
+            self.many
+                .push(issue(node, &issuer, &id, streams, &ops[..1]).await?);
+        }
+        Ok(())
     }
 }
 
@@ -119,26 +133,35 @@ async fn populate(node: SocketAddr, root: &str) -> anyhow::Result<Secrets> {
         "reconfigure-stream",
         "get-basin-config",
         "list-streams",
+        "issue-access-token",
+        "revoke-access-token",
     ];
     Ok(Secrets {
         // The S2S sessions of the harness take a static token.
         tenant: issue(node, root, "tenant", (BASIN, ""), &all).await?.leak(),
         reader: issue(node, root, "reader", (calls::BASIN, ""), &all[..2]).await?,
         writer: issue(node, root, "writer", (calls::BASIN, ""), &all[..3]).await?,
+        many: Vec::new(),
         root: root.to_owned(),
     })
 }
 
+/// If `ops` allow it, the token can issue and revoke those whose IDs begin with its own and `-`.
 pub(super) async fn issue(
     node: SocketAddr,
-    root: &str,
+    issuer: &str,
     id: &str,
     (basin, prefix): (&str, &str),
     ops: &[&str],
 ) -> anyhow::Result<String> {
-    let scope = json!({"basins": {"exact": basin}, "streams": {"prefix": prefix}, "ops": ops});
+    let scope = json!({
+        "basins": {"exact": basin},
+        "streams": {"prefix": prefix},
+        "access_tokens": {"prefix": format!("{id}-")},
+        "ops": ops,
+    });
     let body = json!({"id": id, "scope": scope}).to_string();
-    let request = Request::post("/v1/access-tokens", JSON, body).token(root);
+    let request = Request::post("/v1/access-tokens", JSON, body).token(issuer);
     let issued = request.call(node).await?;
     let secret = issued["access_token"]
         .as_str()

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::calls::{JSON, LARGE_LEN, records};
 use super::request::Request;
+use super::setup::issue;
 use super::traffic::{Follower, Protocol, Target, Writer};
 use crate::live::{BASIN, edge};
 use crate::workload::{Findings, client_policy};
@@ -67,6 +68,9 @@ impl Tenant {
             });
             tenant.spawn(format!("a watch at node {number}"), move |steps| {
                 append_and_watch(steps, node, token, format!("watched-{number}"))
+            });
+            tenant.spawn(format!("revocations at node {number}"), move |steps| {
+                issue_and_revoke(steps, node, next, token, number)
             });
             for path in ["/health", "/livez", "/metrics"] {
                 tenant.spawn(format!("{path} of node {number}"), move |steps| {
@@ -242,6 +246,47 @@ async fn append_and_watch(
             }
         };
         steps.take(step).await?;
+    }
+    Ok(())
+}
+
+/// Issues and revokes tokens at `node`, and waits until each change has reached `next`.
+async fn issue_and_revoke(
+    steps: Steps,
+    node: SocketAddr,
+    next: SocketAddr,
+    token: &'static str,
+    number: usize,
+) -> anyhow::Result<()> {
+    let mut count = 0_u64;
+    while steps.go_on().await {
+        count += 1;
+        let id = format!("tenant-{number}-{count}");
+        let issuing = async {
+            let secret = issue(node, token, &id, (BASIN, ""), &["read"]).await?;
+            wait_for_status(next, &secret, "200").await?;
+            anyhow::Ok(secret)
+        };
+        let secret = steps.take(issuing).await.context("issuing a token")?;
+        let revoking = async {
+            let request = Request {
+                method: "DELETE",
+                ..Request::get(format!("/v1/access-tokens/{id}")).token(token)
+            };
+            let (status, text) = request.exchange(node).await?;
+            ensure!(status == "204", "expected 204, got {status} {text}");
+            wait_for_status(next, &secret, "401").await
+        };
+        steps.take(revoking).await.context("revoking a token")?;
+    }
+    Ok(())
+}
+
+/// Asks a route that a forwarder answers itself, so that the owner cannot refuse the token in its place.
+async fn wait_for_status(node: SocketAddr, secret: &str, status: &str) -> anyhow::Result<()> {
+    let request = Request::get("/v1/import").token(secret);
+    while request.exchange(node).await?.0 != status {
+        sleep(PAUSE).await;
     }
     Ok(())
 }
