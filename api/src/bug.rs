@@ -423,6 +423,10 @@ bugs! {
     CopyKeepsTokens => "copy-keeps-tokens",
     /// A member asks the home before it refuses an unknown token.
     HomeUnasked => "home-unasked",
+    /// A forwarded append whose response is lost has an unknown outcome.
+    ForwardedNotApplied => "forwarded-not-applied",
+    /// A starting node learns that its cluster was removed before it serves.
+    RemovedServesAtStart => "removed-serves-at-start",
     /// No member of an account has an older cluster version than the home.
     OlderMemberJoins => "older-member-joins",
     /// A restored cluster is detached from its account.

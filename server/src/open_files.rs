@@ -41,6 +41,9 @@ fn divide(limit: usize, config: &mut NodeConfig) {
         taken += 2 * cluster.connections_max;
     }
     clients.count = clients.count.min(limit.saturating_sub(taken)).max(1);
+    config
+        .locations
+        .limit_connections(limit.saturating_sub(taken + clients.count));
 }
 
 #[cfg(test)]
@@ -69,6 +72,15 @@ mod tests {
     fn connections_leave_a_quarter_of_a_low_limit_to_storage() {
         assert_eq!(shares(1024, Settings::default()), (640, 128, None));
         assert_eq!(shares(1024, member()), (384, 128, Some(128)));
+    }
+
+    #[test]
+    fn forwarding_gets_the_descriptors_that_are_left() {
+        for (limit, forwarding) in [(1024, 128), (16_384, 2032), (65_536, 10_000)] {
+            let mut config = NodeConfig::resolve(Settings::default()).unwrap();
+            divide(limit, &mut config);
+            assert_eq!(config.locations.connections_max, forwarding);
+        }
     }
 
     #[test]

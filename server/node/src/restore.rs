@@ -30,6 +30,8 @@ pub struct Restored {
     pub gaps: Vec<Gap>,
     /// Settings of the original that are not in force in the new cell.
     pub unprotected: Vec<&'static str>,
+    /// The original was a location of an account.
+    pub is_detached: bool,
 }
 
 /// Verifies the backup, then writes it to the empty stores and data directory of `config`. A node started with the same
@@ -69,6 +71,7 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         expired_streams: filled.expired_streams,
         awaited_disks: layout.other_disks(),
         unprotected: unprotected(config, &filled.security, filled.rows.reader().security()?),
+        is_detached: filled.rows.reader().account()?.is_some(),
         gaps: filled.gaps,
     })
 }

@@ -30,7 +30,7 @@ type Item = Result<Frame<Bytes>, axum::Error>;
 
 /// Wraps the response of a session of this caller.
 pub(crate) fn revocable(caller: &Access, response: Response) -> Response {
-    let ending = caller.ending();
+    let ending = caller.token_ending();
     if ending.is_never() {
         return response;
     }

@@ -70,9 +70,13 @@ impl Writer {
     async fn create(&self, frontend: &Frontend, retention: Option<Keep>) -> Result<(), AuditError> {
         let ctx = RequestContext::internal();
         let token = Some(RequestToken::new(REQUEST_TOKEN).expect("it is a token"));
+        let plain = CreateBasin {
+            in_this_cluster: true,
+            ..CreateBasin::default()
+        };
         let basin = CreateBasin {
             request_token: token.clone(),
-            ..CreateBasin::default()
+            ..plain.clone()
         };
         let failed = |cause| AuditError::Failed {
             basin: self.basin.clone(),
@@ -83,7 +87,7 @@ impl Writer {
             created => created.map_err(failed)?,
         };
         // Earlier releases let clients give it a cipher, defaults and streams that reads create.
-        let plain = frontend.ensure_basin(ctx, self.basin.clone(), CreateBasin::default());
+        let plain = frontend.ensure_basin(ctx, self.basin.clone(), plain);
         plain.await.map_err(failed)?;
         let config = StreamConfig {
             retention: Some(retention_after(RetentionPolicy::Age(KEPT.as_secs()), retention)),

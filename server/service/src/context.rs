@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use http::Extensions;
 use millrace_api::config::{Named, StreamConfig};
 use millrace_api::id::StreamId;
-use millrace_api::name::AccessTokenId;
+use millrace_api::name::{AccessTokenId, LocationName};
 use millrace_server_base::memory::Client;
 use millrace_server_base::traces::TraceParent;
 use millrace_server_base::ttl::Hold;
@@ -16,7 +16,9 @@ use serde::{Serialize, Serializer};
 
 use crate::auth::{Caller, Revocation};
 use crate::cipher::RequestKey;
+use crate::clusters::{Authority, Encoded};
 use crate::connection_user::ConnectionUser;
+use crate::ending::{EndSignal, Ending};
 use crate::traffic::Exchange;
 
 /// The listener creates it and puts it into the request's extensions. [`crate::access`] adds the caller and what the
@@ -30,6 +32,8 @@ pub struct RequestContext {
     /// Reports to the metrics, `millrace top` and the access log when the request ends.
     pub(crate) exchange: Exchange,
     pub(crate) caller: Caller,
+    /// Ends the request when its cluster may no longer serve it. `None` for nodes and operators.
+    pub(crate) membership: Option<EndSignal>,
     pub revocation: Revocation,
     pub(crate) trace_parent: Option<TraceParent>,
     pub(crate) key: RequestKey,
@@ -59,6 +63,9 @@ pub struct Actor {
     /// The SHA-256 fingerprint of an operator's certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Box<str>>,
+    /// The member that has passed a revocation on.
+    #[serde(rename = "via", skip_serializing_if = "Option::is_none")]
+    pub location: Option<LocationName>,
 }
 
 fn address<S: Serializer>(address: &Option<SocketAddr>, to: S) -> Result<S::Ok, S::Error> {
@@ -79,6 +86,7 @@ impl RequestContext {
             connection: None,
             exchange: Exchange::default(),
             caller: Caller::anybody(),
+            membership: None,
             revocation: Revocation::default(),
             trace_parent: None,
             key: RequestKey::NONE,
@@ -105,24 +113,34 @@ impl RequestContext {
         Self {
             address: Some(address),
             sender: Some(Arc::new(Actor {
-                token: None,
                 address: Some(address),
                 certificate: Some(Box::from(&*certificate)),
+                ..Actor::default()
             })),
             ..Self::internal().clone()
         }
     }
 
-    /// For a request that another cluster has authorized.
-    pub(crate) fn on_behalf_of(token: Option<AccessTokenId>, address: Option<SocketAddr>) -> Self {
+    /// For a revocation that another cluster has authorized and applied.
+    pub(crate) fn on_behalf_of(actor: Actor) -> Self {
         Self {
-            sender: Some(Arc::new(Actor {
-                token,
-                address,
-                certificate: None,
-            })),
+            sender: Some(Arc::new(actor)),
             ..Self::internal().clone()
         }
+    }
+
+    /// For the calls to other clusters that the request needs.
+    pub(crate) fn authority(&self) -> Authority {
+        match self.caller.as_issuer() {
+            Some(token) => Authority::Token(Encoded(token)),
+            None if self.membership.is_some() => Authority::Guest,
+            None => Authority::Operator,
+        }
+    }
+
+    /// Resolves when the caller's token is no longer valid, or this cluster may no longer serve them.
+    pub(crate) fn ending(&self) -> Ending {
+        self.membership.iter().fold(self.caller.ending(), Ending::or)
     }
 
     /// Attributes a forwarded request to its client.
@@ -168,7 +186,7 @@ impl RequestContext {
         Actor {
             token: self.caller.token_id().cloned(),
             address: self.address,
-            certificate: None,
+            ..Actor::default()
         }
     }
 }

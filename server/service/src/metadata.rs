@@ -10,6 +10,7 @@ use millrace_api::id::StreamId;
 use millrace_api::name::BasinName;
 use millrace_metadata::command::Proposal;
 use millrace_metadata::query::{BasinRecord, StreamRecord};
+use millrace_metadata::record::account::Revoker;
 use millrace_metadata::refused::Refused;
 use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
@@ -51,6 +52,24 @@ impl Metadata {
     {
         ctx.revocation.submitting();
         self.audit.propose(ctx, &self.meta, command, changed).await
+    }
+
+    /// Who revokes a token, if this cluster has to tell its account's home later.
+    pub async fn revoker(&self, ctx: &RequestContext) -> Result<Option<Revoker>, ServiceError> {
+        let account = self
+            .meta
+            .state()
+            .account()
+            .map_err(|error| read_error(&error.into()))?;
+        if account.is_none_or(|it| it.is_home()) || !self.has_feature(Feature::AccountActors).await? {
+            return Ok(None);
+        }
+        let actor = ctx.actor();
+        Ok(Some(Revoker {
+            token: actor.token,
+            address: actor.address.map(|it| it.to_string()),
+            certificate: actor.certificate.map(String::from),
+        }))
     }
 
     /// Whether the cluster's version has the feature.

@@ -4,7 +4,7 @@ use clap::Args;
 use millrace_api::config::Patch;
 use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{Rfc3339, StreamInfo, StreamReconfiguration, WatchSpec, parse};
+use millrace_api::json::{ListBasinsResponse, Rfc3339, StreamInfo, StreamReconfiguration, WatchSpec, parse};
 use millrace_api::name::LocationName;
 use millrace_copy::Name;
 use millrace_http_client::{Error, Refusal};
@@ -95,6 +95,9 @@ pub async fn run(args: CreateArgs) -> Result<()> {
     if let (Some(prefix), Some(path), false) = (&args.watch, StreamPath::of(&args.name), is_new) {
         require_watch(&args, &path, prefix).await?;
     }
+    if let (Some(location), false) = (&args.location, is_new) {
+        require_location(&args, location).await?;
+    }
     let name = described(&args.name);
     let mut text = match (is_new, args.expires_at) {
         (false, _) => format!("{name} already exists"),
@@ -152,6 +155,35 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
             Failure::from(error)
         ))),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Fails unless the existing basin is in this location. A script may rely on that to keep data in a region.
+async fn require_location(args: &CreateArgs, location: &LocationName) -> Result<()> {
+    let (basin, endpoint) = (&args.name.basin, args.connection.endpoint().await?);
+    let list = endpoint.account(Method::GET, &format!("basins?prefix={basin}&limit=1"));
+    let page = list
+        .call::<ListBasinsResponse>()
+        .await
+        .map_err(Failure::from)
+        .map_err(|failure| {
+            failure.exit.because(format!(
+                "basin {basin} already exists, but its location could not be checked: {failure}"
+            ))
+        })?;
+    match page
+        .basins
+        .into_iter()
+        .find(|it| it.name == *basin)
+        .and_then(|it| it.location)
+    {
+        Some(found) if *found == **location => Ok(()),
+        Some(found) => Err(Exit::Conflict.because(format!(
+            "basin {basin} already exists in location {found:?}, not in {location:?}"
+        ))),
+        None => Err(Exit::Conflict.because(format!(
+            "basin {basin} already exists, but is not listed in location {location:?}"
+        ))),
     }
 }
 

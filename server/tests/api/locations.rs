@@ -1,16 +1,19 @@
 //! Standalone nodes that form one account. `permissions` sends every operation through the wrong one.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use axum::Router;
+use futures::future::join_all;
 use millrace_api::access::Scope;
-use millrace_server_base::env::Env;
+use millrace_server_base::env::{BoxedIo, Env};
 use millrace_server_node::config::Settings;
-use millrace_server_protocols::listener::Server;
 use millrace_testkit::wait::eventually;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 
 use crate::cell::{http_get, is_forwarded};
 use crate::http::access_tokens::{ROOT, node, require_tokens};
@@ -217,7 +220,15 @@ async fn joining_and_leaving_show_their_losses_first_and_keep_the_data() {
     own.ok(confirm.clone()).await;
     wait_until_refused(&own, "authn").await;
     assert!(
-        kept.refuses(confirm, "unavailable")
+        kept.ok(confirm.clone()).await["warnings"][0]
+            .as_str()
+            .unwrap()
+            .contains("already")
+    );
+    let impostor = located("eu");
+    assert!(
+        root(&impostor)
+            .refuses(confirm, "unavailable")
             .await
             .contains("used or expired")
     );
@@ -232,7 +243,6 @@ async fn joining_and_leaving_show_their_losses_first_and_keep_the_data() {
             .contains("does not lead to this cluster")
     );
 
-    let impostor = located("eu");
     let [_, confirm] = invite(&home, "eu", &impostor).await;
     assert!(
         root(&impostor)
@@ -246,6 +256,7 @@ async fn joining_and_leaving_show_their_losses_first_and_keep_the_data() {
         (&effects["tokens_lost"], &effects["names_freed"]),
         (&json!(["root"]), &json!([kept.basin]))
     );
+    assert_eq!(effects["usage_lost"], json!(["eu"]));
     kept.ok(action(json!({"action": "leave", "confirm": true}))).await;
     kept.refuses(Call::GetBasin, "authn").await;
     kept.moved_to(home.addr)
@@ -285,6 +296,13 @@ async fn a_member_outlives_its_home_and_replaces_it() {
     leaked.call(Call::GetBasin).await.unwrap_err();
 
     near.ok(promote()).await;
+    // The third cluster has not heard of the revocation.
+    let change = Call::Http(
+        Method::PUT,
+        "/v1/basins/{basin}",
+        json!({"config": {"create_stream_on_read": true}}),
+    );
+    leaked.moved_to(third.addr).refuses(change, "authn").await;
     assert!(
         fresh
             .refuses(create_in(&fresh, "eu"), "unavailable")
@@ -295,7 +313,7 @@ async fn a_member_outlives_its_home_and_replaces_it() {
     fresh.ok(create_in(&fresh, "ap")).await;
 
     let former = located_in(dir.path(), "us");
-    wait_until_refused(&root(&former), "unavailable").await;
+    far.moved_to(former.addr).refuses_records("unavailable").await;
     join(&member, "us", &former).await;
     assert_eq!(far.bodies("seq_num=0").await, ["far"]);
     for node in [&former, &member, &third] {
@@ -329,6 +347,13 @@ async fn outlast_grace(auth: fn(&mut Settings)) {
             .refused("unavailable")
             .contains("home-grace")
     );
+    eventually("it is not ready", async || {
+        http_get(member.addr, "/readyz", None)
+            .await
+            .1
+            .starts_with("not ready")
+    })
+    .await;
     // The SDKs' transports also check that it is marked as in doubt.
     for transport in [api.transport, Transport::Client, Transport::S2Sdk] {
         api.over(transport).refuses_records("unavailable").await;
@@ -364,8 +389,19 @@ async fn a_member_starts_without_its_home_and_creates_its_new_basins_later() {
     }
 }
 
-#[tokio::test]
-async fn the_errors_of_a_proxy_in_front_of_a_dead_cluster_are_translated() {
+fn frame(kind: u8, flags: u8, stream: &[u8], payload: &[u8]) -> Vec<u8> {
+    [
+        &(payload.len() as u32).to_be_bytes()[1..],
+        &[kind, flags],
+        stream,
+        payload,
+    ]
+    .concat()
+}
+
+/// Puts an HTTP/2 proxy without a backend in place of the home. `answer` gets the ID of a request's stream. Returns a
+/// caller for a stream of the home, and the count of the proxy's requests.
+async fn without_backend(answer: fn(&[u8]) -> Vec<u8>) -> (TestNode, Caller, Arc<AtomicUsize>) {
     let (home, member) = (located("us"), located("eu"));
     join(&home, "eu", &member).await;
     let (api, addr) = (
@@ -377,14 +413,43 @@ async fn the_errors_of_a_proxy_in_front_of_a_dead_cluster_are_translated() {
         home.addr,
     );
     drop(home);
-    let proxy = Router::new().fallback(async || (StatusCode::BAD_GATEWAY, "Bad Gateway"));
-    let _proxy = Server::start(
+    let (listener, requests) = (
         Env::system().network.listen(addr).await.unwrap(),
-        None,
-        proxy,
-        Default::default(),
-    )
-    .unwrap();
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let counted = requests.clone();
+    let serve = async move |mut io: BoxedIo| -> std::io::Result<()> {
+        io.read_exact(&mut [0; 24]).await?;
+        io.write_all(&frame(4, 0, &[0; 4], &[])).await?;
+        loop {
+            let mut head = [0; 9];
+            io.read_exact(&mut head).await?;
+            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+            io.read_exact(&mut payload).await?;
+            let reply = match (head[3], head[4]) {
+                (4, 0) => frame(4, 1, &[0; 4], &[]),
+                (6, 0) => frame(6, 1, &[0; 4], &payload),
+                (1, _) => {
+                    counted.fetch_add(1, Ordering::Relaxed);
+                    answer(&head[5..])
+                }
+                _ => continue,
+            };
+            io.write_all(&reply).await?;
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((io, _)) = listener.accept().await {
+            let serve = serve.clone();
+            tokio::spawn(async move { serve(io).await });
+        }
+    });
+    (member, api, requests)
+}
+
+#[tokio::test]
+async fn a_proxys_answer_is_not_taken_for_the_clusters() {
+    let (_member, api, _) = without_backend(|stream| frame(1, 5, stream, b"\x08\x03404")).await;
     api.refuses(Call::ListLocations, "unavailable").await;
     eventually("appends are refused without being sent", async || {
         let Err(Refusal::Code(code, _)) = api.over(Transport::Grpc).append(input(&["x"])).await else {
@@ -392,6 +457,91 @@ async fn the_errors_of_a_proxy_in_front_of_a_dead_cluster_are_translated() {
         };
         assert!(code == "other" || code == "hot_server", "{code}");
         code == "hot_server"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_a_goaway_that_excludes_an_append_says_that_it_was_not_applied() {
+    let (_member, api, _) = without_backend(|_| frame(7, 0, &[0; 4], &[0; 8])).await;
+    assert!(
+        api.append(input(&["x"]))
+            .await
+            .refused("hot_server")
+            .contains("closing the connection")
+    );
+    let (_member, api, _) = without_backend(|stream| frame(3, 0, stream, &7_u32.to_be_bytes())).await;
+    eventually(
+        "an append is sent",
+        async || matches!(api.append(input(&["x"])).await, Err(Refusal::Code(code, _)) if code == "other"),
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn unknown_tokens_share_their_calls_to_the_home() {
+    let (_member, api, requests) = without_backend(|stream| frame(1, 5, stream, b"\x08\x03502")).await;
+    let (before, began) = (requests.load(Ordering::Relaxed), Instant::now());
+    let strangers = Vec::from_iter((0..200).map(|number| api.with_token(&format!("unknown-{number}"))));
+    join_all(
+        strangers
+            .iter()
+            .map(|it| it.refuses(Call::GetBasin, "unavailable")),
+    )
+    .await;
+    let calls = requests.load(Ordering::Relaxed) - before;
+    // One in 20 ms, and the mirror's.
+    assert!(calls as u128 <= 5 + began.elapsed().as_millis() / 15, "{calls}");
+}
+
+#[tokio::test]
+async fn a_join_code_ends_with_the_token_that_asked_for_it() {
+    let (home, member) = (located("us"), located("eu"));
+    let leaked = root(&home)
+        .issue(json!({"id": "leaked", "scope": Scope::all()}))
+        .await;
+    let add = json!({"action": "add", "location": "eu", "url": member.url(), "home_url": home.url()});
+    let code = leaked.ok(action(add)).await["code"].clone();
+    root(&home)
+        .ok(Call::Http(
+            Method::DELETE,
+            "/v1/access-tokens/leaked",
+            Value::Null,
+        ))
+        .await;
+    let join = action(json!({"action": "join", "code": code, "confirm": true}));
+    assert!(
+        root(&member)
+            .refuses(join, "unavailable")
+            .await
+            .contains("revoked")
+    );
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_check_the_accounts_tokens_ends_sessions_from_before_it_joined() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = TestNode::start_in(dir.path(), |it| it.location = Some("us".into()));
+    let member = TestNode::start(|it| it.location = Some("eu".into()));
+    let api = root(&member).over(Transport::S2sHttp2);
+    api.ok(create_in(&api, "eu")).await;
+    api.write(&["x"]).await;
+    let mut follower = api.follow("").await.unwrap();
+    join(&home, "eu", &member).await;
+    drop(home);
+    let _home = located_in(dir.path(), "us");
+    assert!(
+        follower
+            .failure()
+            .await
+            .refused("unavailable")
+            .contains("auth = tokens")
+    );
+    eventually("it is not ready", async || {
+        http_get(member.addr, "/readyz", None)
+            .await
+            .1
+            .contains("account_lost")
     })
     .await;
 }

@@ -206,6 +206,8 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::MirrorDropsBasin
         | Bug::CopyKeepsTokens
         | Bug::HomeUnasked
+        | Bug::ForwardedNotApplied
+        | Bug::RemovedServesAtStart
         | Bug::OlderMemberJoins
         | Bug::RestoreStaysJoined => ("locations", GoesWrong::Locations),
         Bug::SealIsStale

@@ -328,6 +328,21 @@ impl Clients {
         Ok(())
     }
 
+    /// A cluster that starts after it was replaced, and reaches the account, never serves.
+    pub async fn check_replaced(&self, replaced: Site) -> anyhow::Result<()> {
+        let checks = replaced.nodes().into_iter().map(async |node| {
+            loop {
+                let Answer { status, body } = self.append(node, PERMANENT[replaced.location], "late").await;
+                ensure!(status != 200, "node {node} has acknowledged an append");
+                if body.contains("removed from its account") {
+                    return Ok(());
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+        });
+        try_join_all(checks).await.map(drop)
+    }
+
     /// Puts a restored cluster in place of its lost original. `clashes` are its basins whose names have moved since.
     pub async fn replace(
         &self,

@@ -152,6 +152,10 @@ impl Scenario<'_> {
         for node in &mut self.clusters[OUTSIDER].nodes {
             node.start(&mut self.sim);
         }
+        let replaced = sites[lost];
+        self.perform("the return of the replaced cluster", async move |it| {
+            it.check_replaced(replaced).await
+        })?;
         self.until("the fencing of the replaced cluster", |it| {
             it.clusters[OUTSIDER].observer.standing() == Some(Standing::Removed)
         })

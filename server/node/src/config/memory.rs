@@ -25,6 +25,8 @@ const RESPONSES_MIN: u64 = 8 * MIB;
 const FETCH_BYTES: u64 = 2 * MIB + (128 << 10);
 /// Memory per client connection, of which an idle one uses a small part.
 const PER_CONNECTION: u64 = 128 << 10;
+/// Memory per connection to another location.
+const PER_FORWARDING_CONNECTION: u64 = 512 << 10;
 /// Memory per HTTP/2 connection with the full stream window.
 const PER_WIDE_CONNECTION: u64 = 32 * MIB;
 /// Memory per long HTTP/1 request head that is arriving, which takes up to 128 KiB.
@@ -213,6 +215,8 @@ pub(super) fn divide(
         let fitting = (limit.bytes / REFERENCE).max(u64::from(config.channels.max(1)));
         cluster.balance.channels_max = (cluster.balance.channels_max as u64).min(fitting) as usize;
     }
+    let fitting = usize::try_from(limit.bytes / PER_FORWARDING_CONNECTION).unwrap_or(usize::MAX);
+    config.locations.limit_connections(fitting);
     config.memory.clients = clients(limit);
     config.memory.buffers = buffers(limit);
     warn_of_excess(config, limit, &excess);
@@ -356,8 +360,16 @@ impl NodeConfig {
             .memory
             .limit
             .map_or_else(|| "not limited".into(), |limit| limit.to_string());
+        let forwarding = if self.is_cache() {
+            String::new()
+        } else {
+            format!(
+                ", connections to other locations {}",
+                self.locations.connections_max
+            )
+        };
         format!(
-            "memory is {limit}: {}, connections-max {}",
+            "memory is {limit}: {}{forwarding}, connections-max {}",
             sizes.collect::<Vec<_>>().join(", "),
             self.connections.count
         )

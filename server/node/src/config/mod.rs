@@ -1153,6 +1153,7 @@ impl NodeConfig {
         if let Some(limit) = limit {
             memory::divide(&mut config, limit, cgroup, &given, has_local_pages)?;
         }
+        config.locations.limit_connections(config.connections.count);
         Ok(config)
     }
 

@@ -341,7 +341,12 @@ impl Node {
         warnings::log(config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
         *unused_run = (!has_new_root).then(|| audit_run.clone());
-        tasks.spawn(context.clusters.clone().run());
+        tasks.spawn(
+            context
+                .clusters
+                .clone()
+                .run(context.runner.health("account-mirror")),
+        );
 
         // Stores and caches.
         let stores = stores::open(&context, &membership, data_dir.as_ref(), &mut tasks).await?;
@@ -383,6 +388,8 @@ impl Node {
         if let Some(policy) = &policy {
             policy.record().await?;
         }
+
+        context.clusters.confirm_membership().await;
 
         // Monitoring and the API.
         let metered = MeteredTasks::new(&context);

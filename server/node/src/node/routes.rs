@@ -44,7 +44,7 @@ impl Components<'_> {
         let (mut owner, _) = self.api(
             Some(options.auth.clone()),
             HttpOptions {
-                auth: Auth::Open,
+                auth: Auth::Operator,
                 metrics_need_token: false,
                 local_domains: None,
                 ..options.clone()

@@ -84,8 +84,9 @@ impl Components<'_> {
             ),
             self.context.stop.tasks.clone(),
         );
+        let health = self.runner.health("watches");
         tasks.spawn(async move {
-            stop.run_until_cancelled(publisher.run()).await;
+            stop.run_until_cancelled(publisher.run(health)).await;
         });
         self.report_usage(metered.stored, tasks)
     }
@@ -93,8 +94,10 @@ impl Components<'_> {
     /// Sleeps unless this node leads a cluster that has joined others.
     pub fn keep_account(&self, auth: Auth, tasks: &mut JoinSet<()>) {
         let (frontend, stop) = (self.frontend.clone(), self.context.stop.tasks.clone());
+        let [reports, members] = ["account-reports", "account-members"].map(|task| self.runner.health(task));
         tasks.spawn(async move {
-            stop.run_until_cancelled(frontend.accounts.run(auth)).await;
+            stop.run_until_cancelled(frontend.accounts.run(auth, reports, members))
+                .await;
         });
     }
 

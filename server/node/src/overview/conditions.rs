@@ -126,7 +126,8 @@ fn remedy(name: &str) -> &'static str {
             "Run `millrace location list` for the cause, then join the account again or promote a member."
         }
         "account_lost" => {
-            "Start the home, promote a member, or raise `home-grace`. A removed cluster must join again."
+            "Start the home, promote a member, or raise `home-grace`. A removed cluster must join again, and a node \
+             without tokens must restart with `auth = tokens`."
         }
         "basin_disowned" => {
             "Back up the basin if it is needed, then delete it through a node's local socket."

@@ -1,11 +1,25 @@
-//! Finds the ends of length-prefixed messages in bytes that pass through, without keeping them.
+//! Finds the ends of messages and events in bytes that pass through, without keeping them.
+
+use memchr::memchr;
 
 const S2S_TERMINAL: u8 = 0x80;
+/// So much of a line says what kind it is.
+const LINE_START_LEN: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Framing {
     S2s,
     Grpc,
+    /// Server-sent events of S2's API.
+    Events,
+    /// Those of Durable Streams, where a `data` event belongs together with the `control` event after it.
+    DurableEvents,
+}
+
+impl Framing {
+    pub fn has_events(self) -> bool {
+        matches!(self, Self::Events | Self::DurableEvents)
+    }
 }
 
 pub(super) struct Boundary {
@@ -16,6 +30,40 @@ pub(super) struct Boundary {
     remaining: usize,
     /// The first byte of the latest message's content.
     flags: Option<u8>,
+    events: Events,
+}
+
+/// A node ends its lines with a line feed only.
+#[derive(Default)]
+struct Events {
+    /// The start of the line that has not ended yet.
+    line: Vec<u8>,
+    is_in_event: bool,
+    is_data: bool,
+    is_last: bool,
+}
+
+impl Events {
+    /// Passes the bytes up to the end of one line, and returns their number.
+    fn advance(&mut self, bytes: &[u8]) -> usize {
+        let end = memchr(b'\n', bytes);
+        let kept = end.unwrap_or(bytes.len()).min(LINE_START_LEN - self.line.len());
+        self.line.extend_from_slice(&bytes[..kept]);
+        let Some(end) = end else { return bytes.len() };
+        match &self.line[..] {
+            [] => self.is_in_event = false,
+            [b':', ..] => {}
+            line => {
+                self.is_in_event = true;
+                self.is_last |= line == b"event: error" || line == b"data: [DONE]";
+                if line.starts_with(b"event:") {
+                    self.is_data = line == b"event: data";
+                }
+            }
+        }
+        self.line.clear();
+        end + 1
+    }
 }
 
 impl Boundary {
@@ -25,16 +73,26 @@ impl Boundary {
             prefix: (0, 0),
             remaining: 0,
             flags: None,
+            events: Events::default(),
         }
     }
 
     pub fn is_reached(&self) -> bool {
-        self.prefix.0 == 0 && self.remaining == 0
+        let events = &self.events;
+        self.prefix.0 == 0
+            && self.remaining == 0
+            && events.line.is_empty()
+            && !events.is_in_event
+            && !events.is_data
     }
 
-    /// Whether the session has sent its error.
+    /// Whether the session has sent its error, or said that it has ended.
     pub fn is_terminal(&self) -> bool {
-        self.framing == Framing::S2s && self.flags.is_some_and(|it| it & S2S_TERMINAL != 0)
+        match self.framing {
+            Framing::S2s => self.flags.is_some_and(|it| it & S2S_TERMINAL != 0),
+            Framing::Events => self.events.is_last,
+            Framing::Grpc | Framing::DurableEvents => false,
+        }
     }
 
     /// Returns how many of the bytes have passed: all, or with `stops` only those up to the next boundary.
@@ -42,6 +100,10 @@ impl Boundary {
         let prefix_len = if self.framing == Framing::S2s { 3 } else { 5 };
         let mut at = 0;
         while at < bytes.len() && !(stops && self.is_reached()) {
+            if self.framing.has_events() {
+                at += self.events.advance(&bytes[at..]);
+                continue;
+            }
             let content = self.remaining.min(bytes.len() - at);
             if content > 0 {
                 self.flags.get_or_insert(bytes[at]);
@@ -77,6 +139,40 @@ mod tests {
                 assert_eq!(boundary.is_reached(), ends.contains(&split));
                 let end = split + boundary.advance(&bytes[split..], true);
                 assert_eq!(Some(&end), ends.iter().find(|it| **it >= split));
+            }
+        }
+    }
+
+    #[test]
+    fn events_end_at_a_blank_line_and_data_only_after_its_control_event() {
+        let durable = [
+            "event: data\ndata:event: control\ndata: [DONE]\nid: 1\n\nevent: control\ndata:{}\nid: 1\n\n",
+            ":\n",
+            "\n",
+            "event: control\ndata:{}\n\n",
+        ];
+        let of_s2 = [
+            "event: batch\nid: 1,1,1\ndata: {}\n\n",
+            "event: ping\n:\ndata: {}\n\n",
+            "data: [DONE]\n\n",
+        ];
+        for (framing, parts) in [(Framing::DurableEvents, &durable[..]), (Framing::Events, &of_s2)] {
+            let bytes = parts.concat().into_bytes();
+            let ends = Vec::from_iter((0..=parts.len()).map(|count| parts[..count].concat().len()));
+            for split in 0..=bytes.len() {
+                let mut boundary = Boundary::new(framing);
+                boundary.advance(&bytes[..split], false);
+                assert_eq!(
+                    boundary.is_reached(),
+                    ends.contains(&split),
+                    "{framing:?} {split}"
+                );
+                let end = split + boundary.advance(&bytes[split..], true);
+                assert_eq!(Some(&end), ends.iter().find(|it| **it >= split));
+                assert_eq!(
+                    boundary.is_terminal(),
+                    framing == Framing::Events && end == bytes.len()
+                );
             }
         }
     }

@@ -18,8 +18,7 @@ use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::extra_head_bytes;
 use millrace_server_service::access::{Access, Entrance};
-use millrace_server_service::auth::Auth;
-use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer};
+use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
 
@@ -115,24 +114,13 @@ pub(crate) fn is_local(
         return Ok(true);
     };
     let Some(target) = target() else { return Ok(true) };
-    must_check_tokens(&entrance.auth, account.roster.requires_tokens)?;
-    clusters.may_serve(&account)?;
     match target {
+        // Authentication refuses it, and the gateway tells an `EventSource` in its own way.
+        _ if !clusters.membership_of(Some(&account)).serves() => Ok(false),
         Target::Anywhere => Ok(true),
         Target::Home => Ok(account.is_home()),
         Target::Basin(basin) => clusters.owns(&basin),
     }
-}
-
-/// A standalone node cannot turn authentication on while it runs.
-pub(crate) fn must_check_tokens(auth: &Auth, are_required: bool) -> Result<(), ServiceError> {
-    if are_required && !auth.requires_tokens() {
-        return Err(ServiceError::new(
-            ErrorCode::Unavailable,
-            "the account now requires access tokens; restart this node with auth = tokens",
-        ));
-    }
-    Ok(())
 }
 
 /// The cluster for a request that is not known to be local. `None` if this node answers it after all.
@@ -174,10 +162,7 @@ pub(crate) async fn send(
         Target::Basin(basin) => Some(basin.clone()),
         Target::Home | Target::Anywhere => None,
     };
-    let (access, pool) = (
-        access.forwarded(basin.as_ref())?,
-        entrance.clusters().pool(&peer.url),
-    );
+    let (access, pool) = (access.forwarded(basin.as_ref())?, entrance.clusters().pool(&peer));
     let (payer, is_complete) = (access.payer(), body.is_end_stream());
     let intake = Intake::new(&BodyBudget::new(access.memory(), payer, &parts.extensions), body);
     let client = RequestContext::of(&parts.extensions).address();
@@ -190,6 +175,10 @@ pub(crate) async fn send(
     parts.extensions.clear();
     for name in DROPPED_HEADERS {
         parts.headers.remove(name);
+    }
+    if shape.framing.is_some_and(Framing::has_events) {
+        // A proxy could otherwise compress the events, and hide where they end.
+        parts.headers.remove(header::ACCEPT_ENCODING);
     }
     if shape.framing == Some(Framing::Grpc) {
         parts
@@ -213,21 +202,22 @@ pub(crate) async fn send(
         let lane = if is_complete || (shape.kind == Kind::Read && shape.framing == Some(Framing::Grpc)) {
             Lane::Download(payer.family())
         } else {
-            Lane::Upload(payer)
+            Lane::upload(payer, client.filter(|_| shape.kind == Kind::AppendSession))
         };
         let opened = if pool.is_unresponsive() {
-            Err(UNRESPONSIVE.into())
+            Err(Unsent::Unreachable(UNRESPONSIVE.into()))
         } else {
             pool.open(lane, Request::from_parts(parts, ()), is_complete).await
         };
-        let failed = |why| {
-            ServiceError::new(
+        let failed = |why| match why {
+            Unsent::NoConnection => not_applied(why.to_string()),
+            Unsent::Unreachable(why) => ServiceError::new(
                 outcome::unsent_code(&target),
                 format!(
                     "cannot reach location {}: {why}; nothing was applied",
                     peer.location
                 ),
-            )
+            ),
         };
         Ok::<_, ServiceError>((opened.map_err(failed)?, lease))
     };
@@ -235,6 +225,7 @@ pub(crate) async fn send(
         pool.failures.inc();
     })?;
     Relay {
+        entrance: entrance.clone(),
         access,
         pool,
         location: peer.location,

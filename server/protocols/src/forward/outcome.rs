@@ -3,8 +3,10 @@
 
 use h2::Reason;
 use http::{HeaderName, Response, StatusCode};
+use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
+use millrace_server_service::clusters::ANSWER;
 
 use super::{Kind, Target};
 
@@ -14,7 +16,11 @@ const OVERLOADED: HeaderName = HeaderName::from_static("millrace-overloaded");
 /// for the client's window.
 pub(crate) fn overloaded() -> Response<()> {
     let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE);
-    response.header(OVERLOADED, "true").body(()).expect("it is valid")
+    response
+        .header(ANSWER.0, ANSWER.1)
+        .header(OVERLOADED, "true")
+        .body(())
+        .expect("it is valid")
 }
 
 pub(crate) fn is_overloaded<B>(response: &Response<B>) -> bool {
@@ -41,6 +47,7 @@ pub(super) fn unsent_code(target: &Target) -> ErrorCode {
 pub(super) fn interrupted(kind: Kind, target: &Target, why: &str) -> ServiceError {
     let code = match (kind, target) {
         (Kind::Read, _) => return ServiceError::new(ErrorCode::Unavailable, why),
+        _ if planted(Bug::ForwardedNotApplied) => ErrorCode::HotServer,
         (_, Target::Basin(_)) => ErrorCode::Other,
         (_, Target::Home | Target::Anywhere) => ErrorCode::Unavailable,
     };

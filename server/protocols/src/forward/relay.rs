@@ -2,10 +2,12 @@
 //!
 //! - A response is taken out of its connection as it arrives, and counts for its client. Its window reopens only as
 //!   the client reads.
-//! - A failure between two messages becomes the session's error. Anywhere else it breaks the response off.
+//! - A stop or failure between two messages or events ends the session as its owner would. Anywhere else a failure breaks
+//!   the response off.
 //! - When this node stops, an append session sends no further input, and ends once the rest is acknowledged.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +24,10 @@ use http_body_util::StreamBody;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::LocationName;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::memory::{Held, Lease};
+use millrace_server_base::memory::{Budget, Held, Lease};
 use millrace_server_base::rpc::error::status;
-use millrace_server_service::access::Access;
-use millrace_server_service::clusters::{OpenRequest, Pool};
+use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::clusters::{OpenRequest, Pool, ResponseBuffer, SEND_BUFFER_BYTES, Stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,11 +36,14 @@ use tonic::Status;
 use super::boundary::Boundary;
 use super::{Framing, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome};
 use crate::grpc::trailers;
-use crate::http::frames;
+use crate::http::{frames, sse};
 use crate::intake::{Intake, Unreceived};
+use crate::web::media;
 
 /// The other cluster has this long to end a request whose token is no longer valid here.
 const REVOCATION_GRACE: Duration = Duration::from_secs(2);
+/// A response of at most this length is part of its request's state.
+const UNCOUNTED_BYTES_MAX: usize = 2048;
 
 type Output = mpsc::Sender<Result<Frame<Bytes>, ServiceError>>;
 /// The response's head, and whether it has no body.
@@ -47,6 +52,7 @@ type Head = Result<(Response<()>, bool), ServiceError>;
 type End = Result<Option<HeaderMap>, ServiceError>;
 
 pub(super) struct Relay {
+    pub entrance: Entrance,
     pub access: Access,
     pub pool: Arc<Pool>,
     pub location: LocationName,
@@ -56,15 +62,20 @@ pub(super) struct Relay {
 }
 
 /// The part of a response that the client has not taken yet.
+#[derive(Default)]
 struct Unsent {
     bytes: BytesMut,
-    lease: Lease,
+    buffer: Option<Arc<ResponseBuffer>>,
     boundary: Option<Boundary>,
 }
 
 impl Unsent {
     fn take(&mut self) -> Frame<Bytes> {
-        Frame::data(Held::new(self.lease.take()).attach(std::mem::take(&mut self.bytes).freeze()))
+        let bytes = std::mem::take(&mut self.bytes).freeze();
+        Frame::data(match &self.buffer {
+            Some(buffer) => buffer.until_sent(bytes),
+            None => bytes,
+        })
     }
 }
 
@@ -72,7 +83,18 @@ impl Relay {
     /// Dropping this future or the response cancels the request.
     pub async fn start(self, request: OpenRequest, intake: Option<Intake>) -> Result<Response, ServiceError> {
         let ((head, answered), (output, mut frames)) = (oneshot::channel(), mpsc::channel(1));
-        let task = AbortOnDropHandle::new(tokio::spawn(self.run(request, intake, head, output)));
+        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+            // The end of the channel alone would look like the end of the response.
+            if AssertUnwindSafe(self.run(request, intake, head, &output))
+                .catch_unwind()
+                .await
+                .is_err()
+            {
+                let _ = output
+                    .send(Err(ServiceError::new(ErrorCode::Other, "forwarding failed")))
+                    .await;
+            }
+        }));
         let (response, is_empty) = answered
             .await
             .map_err(|_| ServiceError::new(ErrorCode::Other, "this node is stopping"))??;
@@ -94,21 +116,20 @@ impl Relay {
         mut request: OpenRequest,
         intake: Option<Intake>,
         head: oneshot::Sender<Head>,
-        output: Output,
+        output: &Output,
     ) {
         let (mut head, mut cut) = (Some(head), None);
-        let mut unsent = Unsent {
-            bytes: BytesMut::new(),
-            lease: self.access.responses().lease(),
-            boundary: None,
-        };
+        let mut unsent = Unsent::default();
         let mut ended = tokio::select! {
             biased;
             Err(error) = self.upload(intake, &mut request.body, &mut cut) => Err(error),
-            ended = self.download(&mut request.response, &mut head, &mut unsent, &output) => ended,
+            ended = self.download(&mut request.response, &request.stream, &mut head, &mut unsent, output) => ended,
             error = self.revoked() => Err(error),
-            () = self.pool.unresponsive() => Err(self.lost(UNRESPONSIVE)),
+            () = self.pool.unresponsive(&request.stream) => Err(self.lost(UNRESPONSIVE)),
         };
+        if ended.is_ok() {
+            request.stream.finish();
+        }
         drop(request);
         if let Some(head) = head {
             let _ = head.send(Err(ended.expect_err("a response begins with its head")));
@@ -132,12 +153,18 @@ impl Relay {
             Ok(Some(trailers)) => Ok(Frame::trailers(trailers)),
             Err(error) => {
                 self.access.session_failed((&error).into());
-                error_frame(
-                    error,
-                    self.shape
-                        .framing
-                        .filter(|_| unsent.boundary.is_some_and(|it| it.is_reached())),
-                )
+                match self
+                    .shape
+                    .framing
+                    .filter(|_| unsent.boundary.is_some_and(|it| it.is_reached()))
+                {
+                    None => Err(error),
+                    Some(Framing::S2s) => Ok(Frame::data(frames::terminal(&error))),
+                    Some(Framing::Grpc) => Ok(Frame::trailers(trailers(&status(&error)))),
+                    Some(Framing::Events) => Ok(Frame::data(sse::failed(&error))),
+                    // The protocol has no event for errors. Its clients reconnect after a normal end.
+                    Some(Framing::DurableEvents) => return,
+                }
             }
         };
         let _ = output.send(last).await;
@@ -193,8 +220,8 @@ impl Relay {
             if let Some(boundary) = &mut boundary {
                 chunk.truncate(boundary.advance(&chunk, stops));
             }
-            has_sent = true;
-            if self.send_chunk(chunk, to).await.is_none() {
+            let is_first = !std::mem::replace(&mut has_sent, true);
+            if self.send_chunk(chunk, is_first, to).await.is_none() {
                 return Ok(());
             }
         }
@@ -202,13 +229,25 @@ impl Relay {
         Ok(())
     }
 
-    /// Queues the bytes at once while the cluster's budget has room to spare. Bytes that waited in the client's
-    /// connection instead would hold up its requests for other basins.
-    async fn send_chunk(&self, mut chunk: Bytes, to: &mut SendStream<Bytes>) -> Option<()> {
-        let mut lease = self.pool.budget.of(self.access.payer()).lease();
-        if lease.try_grow_spare(Held::size_of(std::slice::from_ref(&chunk))) {
+    /// Queues the bytes at once while the budgets have room to spare. Bytes that waited in the client's connection
+    /// instead would hold up its requests for other basins.
+    async fn send_chunk(&self, mut chunk: Bytes, is_first: bool, to: &mut SendStream<Bytes>) -> Option<()> {
+        if is_first && chunk.len() <= SEND_BUFFER_BYTES {
+            return to.send_data(Bytes::copy_from_slice(&chunk), false).ok();
+        }
+        let size = Held::size_of(std::slice::from_ref(&chunk));
+        let spare = |budget: &Budget| {
+            let mut lease = budget.of(self.access.payer()).lease();
+            lease.try_grow_spare(size).then(|| Held::new(lease))
+        };
+        if let Some((of_cluster, of_node)) =
+            spare(&self.pool.budget).zip(spare(&self.access.memory().requests))
+        {
             return to
-                .send_data(Held::new(lease).attach(Bytes::copy_from_slice(&chunk)), false)
+                .send_data(
+                    of_cluster.attach(of_node.attach(Bytes::copy_from_slice(&chunk))),
+                    false,
+                )
                 .ok();
         }
         while !chunk.is_empty() {
@@ -225,6 +264,7 @@ impl Relay {
     async fn download(
         &self,
         response: &mut ResponseFuture,
+        stream: &Stream,
         head: &mut Option<oneshot::Sender<Head>>,
         unsent: &mut Unsent,
         output: &Output,
@@ -234,7 +274,7 @@ impl Relay {
             response = response => response,
             () = self.access.drained(), if self.shape.kind == Kind::Read => return Err(ServiceError::draining()),
         };
-        let (parts, body) = match response {
+        let (mut parts, body) = match response {
             Err(error) if outcome::proves_not_applied(&error) => {
                 return Err(not_applied(format!(
                     "location {} is closing the connection",
@@ -245,25 +285,43 @@ impl Relay {
                 return Err(not_applied(format!("location {} is busy", self.location)));
             }
             Ok(response) if !self.pool.note_response(&response) => {
+                self.pool.retire(stream);
                 return Err(self.lost(format!("its proxy returned HTTP {}", response.status())));
             }
             response => response.map_err(|error| self.lost(error))?.into_parts(),
         };
-        unsent.boundary = self
-            .shape
-            .framing
-            .filter(|_| parts.status == StatusCode::OK)
-            .map(Boundary::new);
-        let is_endless = self.shape.kind == Kind::Read && !parts.headers.contains_key(header::CONTENT_LENGTH);
+        stream.heard();
+        let length = parts.headers.get(header::CONTENT_LENGTH);
+        let is_event_stream = length.is_none()
+            && parts
+                .headers
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|it| it == media::EVENT_STREAM);
+        let is_framed =
+            |framing: &Framing| parts.status == StatusCode::OK && (is_event_stream || !framing.has_events());
+        unsent.boundary = self.shape.framing.filter(is_framed).map(Boundary::new);
+        // Any other response is finished, as its owner would.
+        let is_endless = self.shape.kind == Kind::Read && unsent.boundary.is_some() && length.is_none();
+        let length = length.and_then(|it| it.to_str().ok()?.parse::<usize>().ok());
+        if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX) {
+            let buffer = self.entrance.clusters().response_buffer(
+                &self.pool,
+                self.access.memory(),
+                self.access.payer(),
+            );
+            parts.extensions.insert(buffer.clone());
+            unsent.buffer = Some(buffer);
+        }
         if let Some(head) = head.take() {
             let _ = head.send(Ok((Response::from_parts(parts, ()), body.is_end_stream())));
         }
-        self.download_body(body, is_endless, unsent, output).await
+        self.download_body(body, stream, is_endless, unsent, output).await
     }
 
     async fn download_body(
         &self,
         mut body: RecvStream,
+        stream: &Stream,
         is_endless: bool,
         unsent: &mut Unsent,
         output: &Output,
@@ -281,10 +339,13 @@ impl Relay {
                     let Some(data) = data.transpose().map_err(|error| self.lost(error))? else {
                         return body.trailers().await.map_err(|error| self.lost(error));
                     };
-                    if !unsent.lease.try_grow(unsent.bytes.len() + data.len()) {
+                    stream.heard();
+                    let len = unsent.boundary.as_mut().map_or(data.len(), |it| it.advance(&data, stops));
+                    if unsent.buffer.as_ref().is_some_and(|it| !it.add(len)) {
+                        // The listener breaks the response off.
+                        (unsent.bytes, unsent.boundary) = (BytesMut::new(), None);
                         return Err(self.failed("this client's share of the memory for responses is full".into()));
                     }
-                    let len = unsent.boundary.as_mut().map_or(data.len(), |it| it.advance(&data, stops));
                     unsent.bytes.extend_from_slice(&data[..len]);
                 }
                 Ok(room) = output.reserve(), if !unsent.bytes.is_empty() => {
@@ -297,14 +358,19 @@ impl Relay {
         Ok(None)
     }
 
-    /// Covers a revocation that has not reached the other cluster.
+    /// Covers a revocation that has not reached the other cluster, and the end of this one's membership.
     async fn revoked(&self) -> ServiceError {
         // Most requests end before this, and so take none of the locks that watching a token needs.
         sleep(Duration::from_millis(200)).await;
-        let why = self.access.ending().await;
-        if why.code() != Some(ErrorCode::Authn) {
-            return pending().await;
-        }
+        let revoked = self
+            .access
+            .token_ending()
+            .map(|why| (why.code() == Some(ErrorCode::Authn)).then_some(why));
+        let why = tokio::select! {
+            biased;
+            Some(why) = revoked => why,
+            why = self.access.membership_ending() => why,
+        };
         sleep(REVOCATION_GRACE).await;
         if self.shape.kind == Kind::Read {
             why
@@ -323,13 +389,5 @@ impl Relay {
 
     fn failed(&self, why: String) -> ServiceError {
         outcome::interrupted(self.shape.kind, &self.target, &why)
-    }
-}
-
-fn error_frame(error: ServiceError, framing: Option<Framing>) -> Result<Frame<Bytes>, ServiceError> {
-    match framing {
-        None => Err(error),
-        Some(Framing::S2s) => Ok(Frame::data(frames::terminal(&error))),
-        Some(Framing::Grpc) => Ok(Frame::trailers(trailers(&status(&error)))),
     }
 }

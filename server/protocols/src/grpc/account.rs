@@ -25,6 +25,7 @@ impl AccountService for Account {
             config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
             location: names::location(request.location)?,
             request_token: names::request_token(request.request_token)?,
+            in_this_cluster: false,
         };
         let done = access.create_basin(name, create).await?;
         Ok(Response::new(CreateBasinResponse {

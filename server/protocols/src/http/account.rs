@@ -10,14 +10,12 @@ use millrace_server_service::clusters::CREDENTIAL;
 use millrace_server_service::context::RequestContext;
 
 use super::{App, Call};
-use crate::forward::must_check_tokens;
 use crate::intake::BodyBudget;
 use crate::web::body::{Kind, receive, required_json};
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
 
 pub(super) async fn status(call: Call, State(app): State<App>) -> Result<Response, Failure> {
-    must_check_tokens(&app.client_auth, app.entrance.clusters().requires_tokens())?;
     let mut status = call.access.account_status().await?;
     status.basin_domain = app.basin_domain.as_deref().map(str::to_owned);
     call.list(&status)
@@ -29,7 +27,6 @@ pub(super) async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
-    must_check_tokens(&app.client_auth, app.entrance.clusters().requires_tokens())?;
     call.access.may_change_locations()?;
     // Without tokens, any web page could otherwise make this node call an address of its choice.
     if headers.contains_key(header::ORIGIN) {
@@ -74,6 +71,6 @@ pub(super) async fn peer(State(app): State<App>, parts: Parts, body: Body) -> Re
     Ok(reply::bytes(
         StatusCode::OK,
         media::JSON,
-        app.entrance.answer_peer(&sender, call).await.into(),
+        app.entrance.answer_peer(&sender, call, &parts).await.into(),
     ))
 }

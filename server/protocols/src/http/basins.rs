@@ -33,6 +33,7 @@ pub(super) async fn create(call: Call, headers: HeaderMap, body: Body) -> Result
         config: request.config.map(Into::into).unwrap_or_default(),
         location: request.location,
         request_token,
+        in_this_cluster: false,
     };
     let done = call.access.create_basin(request.basin, create).await?;
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))

@@ -4,9 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use futures::future::{BoxFuture, Either};
 use millrace_api::error::ErrorCode;
@@ -99,7 +100,11 @@ impl Gateway {
         }
         let access = match links::credential(&parts.uri).zip(linked_stream(&parts)) {
             Some((link, stream)) => entrance.admit_link(link, &stream, &parts).await?.0,
-            None => entrance.authenticate(&parts, None).await?,
+            None => {
+                entrance
+                    .authenticate(&parts, routes::operation_of(&parts.method, parts.uri.path()))
+                    .await?
+            }
         };
         let target = self.target(&parts).unwrap_or(Target::Anywhere);
         let Some(peer) = forward::destination(entrance, &access, &target, &parts).await? else {
@@ -158,10 +163,23 @@ fn shape(parts: &Parts) -> Shape {
         _ if is_session => Kind::AppendSession,
         _ => Kind::Other,
     };
+    let events = || events(&parts.method, &parts.uri, &parts.headers);
     Shape {
-        framing: is_session.then_some(Framing::S2s),
+        framing: is_session.then_some(Framing::S2s).or_else(events),
         kind,
     }
+}
+
+/// The kind of server-sent events that a request asks for.
+fn events(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Framing> {
+    if method != Method::GET {
+        return None;
+    }
+    if durable::is_route(uri.path()) {
+        let is_sse = uri.query()?.split('&').any(|pair| pair == "live=sse");
+        return is_sse.then_some(Framing::DurableEvents);
+    }
+    (media::read_protocol(headers) == Protocol::EventStream).then_some(Framing::Events)
 }
 
 /// Adapts another cluster's response to the client's connection, and to this node's CORS policy.
@@ -181,7 +199,7 @@ fn localize(response: &mut Response, shape: Shape, version: Version) {
     }
     // An nginx in front of the other cluster consumes this header.
     if !headers.contains_key(header::CONTENT_LENGTH)
-        && (shape.framing.is_some()
+        && (shape.framing == Some(Framing::S2s)
             || headers
                 .get(header::CONTENT_TYPE)
                 .is_some_and(|it| it == media::EVENT_STREAM))
@@ -225,14 +243,22 @@ where
         }
         let Self(gateway, local) = self.clone();
         // A browser's EventSource gives up for good after an error status.
-        let is_event_source = request.method() == Method::GET
-            && !durable::is_route(request.uri().path())
-            && media::read_protocol(request.headers()) == Protocol::EventStream;
+        let event_source = events(request.method(), request.uri(), request.headers())
+            .filter(|_| media::read_protocol(request.headers()) == Protocol::EventStream);
         Either::Right(Box::pin(async move {
             let request = match gateway.route(request).await {
                 Ok(Either::Left(request)) => request,
                 Ok(Either::Right(response)) => return Ok(response),
-                Err(failure) if is_event_source && failure.is_temporary() => return Ok(failure.into_event()),
+                Err(failure) if event_source.is_some() && failure.is_temporary() => {
+                    let event = failure.into_event();
+                    // Durable Streams has no event for errors.
+                    let is_empty = event_source == Some(Framing::DurableEvents);
+                    return Ok(if is_empty {
+                        event.map(|_| Body::from(":\n\n"))
+                    } else {
+                        event
+                    });
+                }
                 Err(failure) => return Ok(reply::uncached(failure.into_response())),
             };
             let was_forwarded = request.extensions().get::<Envelope>().is_some();

@@ -33,7 +33,7 @@ mod read;
 mod read_session;
 mod routes;
 mod shortcut;
-mod sse;
+pub(crate) mod sse;
 mod stream_path;
 mod streams;
 

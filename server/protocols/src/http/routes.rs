@@ -1,8 +1,11 @@
 //! The routes of the API. Each is declared here and nowhere else.
 
+use std::sync::LazyLock;
+
 use axum::Router;
+use axum::handler::Handler;
 use axum::http::{Method, Request};
-use axum::routing::{MethodRouter, delete, get, head, patch, post, put};
+use axum::routing::{self, MethodRouter};
 use millrace_api::access::Operation::{self, *};
 use millrace_server_service::traffic::{Action, Protocol};
 
@@ -13,12 +16,31 @@ use crate::web::media::{self, ContentType};
 
 const RECORDS: &str = "/v1/streams/{stream}/records";
 
+type Endpoint = (Method, MethodRouter<App>);
+
+macro_rules! methods {
+    ($($name:ident = $method:ident),*) => {$(
+        fn $name<T: 'static>(handler: impl Handler<T, App>) -> Endpoint {
+            (Method::$method, routing::$name(handler))
+        }
+    )*};
+}
+
+methods!(
+    delete = DELETE,
+    get = GET,
+    head = HEAD,
+    patch = PATCH,
+    post = POST,
+    put = PUT
+);
+
 /// A route's operation names its requests in the metrics and logs, and must be allowed before a body is read. The service
 /// checks it again, and whatever else the request needs.
 ///
 /// Every path is written in full: `Router::nest` would build and parse a new URI for each request.
 #[rustfmt::skip]
-fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
+fn table() -> Vec<(&'static str, Endpoint, Option<Operation>)> {
     let mut routes = vec![
         ("/v1/basins",                          get(basins::list),               Some(ListBasins)),
         ("/v1/basins",                          post(basins::create),            Some(CreateBasin)),
@@ -76,7 +98,7 @@ fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
 pub(super) fn router(app: &App) -> Router {
     table()
         .into_iter()
-        .fold(Router::new(), |router, (path, handler, operation)| {
+        .fold(Router::new(), |router, (path, (_, handler), operation)| {
             router.route(
                 path,
                 handler.with_state(App {
@@ -85,6 +107,39 @@ pub(super) fn router(app: &App) -> Router {
                 }),
             )
         })
+}
+
+/// The operation of a request's route, for a request that goes to no handler here.
+pub(super) fn operation_of(method: &Method, path: &str) -> Option<Operation> {
+    static ROUTES: LazyLock<Vec<(&str, Method, Option<Operation>)>> = LazyLock::new(|| {
+        Vec::from_iter(
+            table()
+                .into_iter()
+                .map(|(route, (method, _), operation)| (route, method, operation)),
+        )
+    });
+    // Most requests are appends, which need no search.
+    if stream_of_records(path).is_some() && method == Method::POST {
+        return Some(Append);
+    }
+    let find = |method: &Method| {
+        ROUTES
+            .iter()
+            .find(|(route, of_route, _)| of_route == method && has_form(path, route))
+    };
+    find(method)
+        .or_else(|| find(&Method::GET).filter(|_| method == Method::HEAD))?
+        .2
+}
+
+fn has_form(path: &str, route: &str) -> bool {
+    let Some((literal, rest)) = route.split_once('{') else {
+        return path == route;
+    };
+    let (Some(path), Some((name, route))) = (path.strip_prefix(literal), rest.split_once('}')) else {
+        return false;
+    };
+    name.starts_with('*') || has_form(&path[path.find('/').unwrap_or(path.len())..], route)
 }
 
 /// The escaped name in a path of the form [`RECORDS`].
@@ -122,4 +177,19 @@ pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Acti
         },
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_route_is_found_with_its_operation() {
+        for (route, (method, _), operation) in table() {
+            let path = route.replace("{*name}", "a/b").replace(['{', '}'], "");
+            assert_eq!(operation_of(&method, &path), operation, "{method} {path}");
+        }
+        assert_eq!(operation_of(&Method::HEAD, "/v1/streams/s/records"), Some(Read));
+        assert_eq!(operation_of(&Method::GET, "/v1/streams/s/unknown"), None);
+    }
 }

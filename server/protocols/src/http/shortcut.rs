@@ -6,7 +6,7 @@
 //! Responses are not compressed: only an error that quotes the request is long enough to gain.
 
 use axum::extract::{FromRequestParts, Request, State};
-use axum::http::{Method, header};
+use axum::http::{HeaderMap, Method, header};
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use millrace_api::name::StreamName;
@@ -25,6 +25,10 @@ pub struct Shortcut(pub(super) Gateway);
 impl Shortcut {
     pub fn gateway(&self) -> Gateway {
         self.0.clone()
+    }
+
+    pub(crate) fn is_from_cluster(&self, headers: &HeaderMap) -> bool {
+        self.0.app.entrance.clusters().is_from_cluster(headers)
     }
 
     /// Starts the request's handler and takes the request, or leaves it as it is for the router.

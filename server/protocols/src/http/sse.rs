@@ -223,7 +223,7 @@ fn done() -> Bytes {
     out.into()
 }
 
-fn failed(error: &ServiceError) -> Bytes {
+pub(crate) fn failed(error: &ServiceError) -> Bytes {
     let mut out = Vec::new();
     sse::write_error(&mut out, &error_body(error));
     out.into()

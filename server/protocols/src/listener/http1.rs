@@ -21,6 +21,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use millrace_relay::rare;
 use millrace_server_base::memory::extra_head_bytes;
+use millrace_server_service::clusters::{ANSWER, ResponseBuffer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -277,6 +278,10 @@ fn answer(
             busy.peer().is_close_delimited.store(true, Ordering::Relaxed);
         }
         persistence.tell(busy.peer(), &mut response, stays);
+        response.headers_mut().insert(ANSWER.0, ANSWER.1);
+        if let Some(buffer) = response.extensions().get::<Arc<ResponseBuffer>>() {
+            buffer.cut_with(&busy.peer().cut);
+        }
         let probe = probed.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
         let handover = reader.filter(|_| is_session(&response)).map(|reader| Handover {
             reader,
@@ -359,7 +364,11 @@ impl HttpBody for Answer {
                 let probed = ready!(probe.poll(cx));
                 return Poll::Ready(Some(probed.map(Frame::data).map_err(axum::Error::new)));
             }
-            Some(probe) => probe.restart(),
+            Some(probe) => {
+                if let Poll::Ready(Some(Ok(frame))) = &polled {
+                    probe.restart(frame.data_ref().and_then(|data| data.last().copied()));
+                }
+            }
             None => {}
         }
         polled

@@ -22,7 +22,6 @@ use crate::web::media;
 /// Before the first comment. Each further pause is twice as long, to allow for the round trip of the reset.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const COMMENTS_MAX: u32 = 5;
-/// Events are written whole, so this always falls between two of them.
 const COMMENT: &[u8] = b":\n";
 /// An endless S2S session that is silent for so long is taken to wait at the tail.
 const S2S_SILENCE: Duration = Duration::from_secs(2);
@@ -33,6 +32,8 @@ pub(super) struct Probe {
     /// How many comments were sent; `None` for S2S.
     comments: Option<u32>,
     pause: Option<Pin<Box<Sleep>>>,
+    /// A forwarded event arrives in pieces, and a comment must not fall into one of its lines.
+    is_in_line: bool,
 }
 
 impl Probe {
@@ -51,17 +52,20 @@ impl Probe {
             has_closed,
             comments,
             pause: None,
+            is_in_line: false,
         })
     }
 
-    /// The session has written something.
-    pub(super) fn restart(&mut self) {
+    /// The session has written something that ends with this byte.
+    pub(super) fn restart(&mut self, last: Option<u8>) {
+        self.is_in_line = last.map_or(self.is_in_line, |it| it != b'\n' && self.comments.is_some());
         self.pause = None;
     }
 
     /// What to write next, or the error that ends the response. Call it while the session has nothing to write.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Broken>> {
-        if self.comments == Some(COMMENTS_MAX) || !self.has_closed.load(Ordering::Relaxed) {
+        if self.comments == Some(COMMENTS_MAX) || self.is_in_line || !self.has_closed.load(Ordering::Relaxed)
+        {
             return Poll::Pending;
         }
         let time = self
@@ -82,4 +86,24 @@ fn is_endless(uri: &Uri) -> bool {
     let pairs = uri.query().unwrap_or_default().split('&');
     let mut names = pairs.filter_map(|pair| Some(pair.split_once('=')?.0));
     !names.any(|name| matches!(name, "count" | "bytes" | "until" | "wait"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_comment_follows_only_the_end_of_a_line() {
+        let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, media::EVENT_STREAM.try_into().unwrap())]);
+        let mut probe = Probe::of(&Uri::default(), &headers, Arc::new(AtomicBool::new(true))).unwrap();
+        for (last, comments) in [(Some(b'x'), false), (None, false), (Some(b'\n'), true)] {
+            probe.restart(last);
+            let next = timeout(S2S_SILENCE, poll_fn(|cx| probe.poll(cx))).await;
+            assert_eq!(next.is_ok(), comments);
+        }
+    }
 }

@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use http::HeaderMap;
 use tower::Service;
 
 use crate::http::Shortcut;
@@ -27,6 +28,11 @@ impl Routes {
     pub(super) fn replace(&self, second: Router, shortcut: Option<Shortcut>) {
         let is_first = self.second.set((second, shortcut)).is_ok();
         assert!(is_first, "the router is replaced once");
+    }
+
+    /// Whether the request has the valid credential of another cluster of the account.
+    pub(super) fn is_from_cluster(&self, headers: &HeaderMap) -> bool {
+        matches!(self.second.get(), Some((_, Some(shortcut))) if shortcut.is_from_cluster(headers))
     }
 
     /// Boxed, so that the task of a long session keeps no room for its handler.

@@ -60,12 +60,16 @@ impl Access {
         self.may_on_basin(Operation::CreateBasin, &name)?;
         self.may_on_basin(Operation::ReconfigureBasin, &name)?;
         let Some(config) = config else {
-            return self.frontend.ensure_basin_exists(&self.ctx, name, location).await;
+            let request = CreateBasin {
+                location,
+                ..CreateBasin::default()
+            };
+            return self.frontend.ensure_basin_exists(&self.ctx, name, request).await;
         };
         let request = CreateBasin {
             config,
             location,
-            request_token: None,
+            ..CreateBasin::default()
         };
         self.frontend.ensure_basin(&self.ctx, name, request).await
     }

@@ -1,10 +1,14 @@
 //! Managing the locations of an account, and requests that come from or go to its other clusters.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use http::HeaderMap;
 use http::request::Parts;
+use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
-use millrace_api::name::BasinName;
+use millrace_api::name::{AccessTokenId, BasinName};
+use millrace_metadata::command::CreateMode;
 use millrace_server_base::error::ServiceError;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -12,8 +16,8 @@ use tokio::time::timeout;
 use super::{Access, Entrance, User};
 use crate::account::{AccountStatus, LocationRequest, LocationResponse};
 use crate::audit::Subject;
-use crate::auth::root;
-use crate::clusters::{Clusters, Encoded, PeerCall, PeerError, Sender, unavailable};
+use crate::auth::Caller;
+use crate::clusters::{Authority, Clusters, Encoded, PeerCall, PeerError, Sender, unavailable};
 use crate::context::RequestContext;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,8 +37,8 @@ impl Entrance {
     }
 
     /// Returns the JSON of a `Result`.
-    pub async fn answer_peer(&self, sender: &Sender, call: PeerCall) -> Vec<u8> {
-        let (frontend, accounts) = (&self.frontend, &self.frontend.accounts);
+    pub async fn answer_peer(&self, sender: &Sender, call: PeerCall, request: &Parts) -> Vec<u8> {
+        let accounts = &self.frontend.accounts;
         match call {
             PeerCall::Poll { cursor, wait_ms } => reply(
                 accounts
@@ -49,34 +53,89 @@ impl Entrance {
             PeerCall::Status => reply(accounts.own_status().await),
             PeerCall::Reconcile { location, names } => reply(accounts.reconcile(&location, names).await),
             PeerCall::Inspect(entries) => reply(accounts.inspect_basins(entries).await),
-            PeerCall::Revoke(revocation) => reply(accounts.revoke_for_member(revocation.0).await),
+            PeerCall::Revoke(revocation) => {
+                reply(accounts.revoke_for_member(revocation.0, &sender.location).await)
+            }
             PeerCall::Leave => reply(accounts.release_member(sender).await),
             PeerCall::Reserve {
                 name,
                 location,
                 holders,
-            } => reply(
-                accounts
-                    .reserve(&sender.location, name, location, holders)
-                    .await
-                    .map(Encoded),
-            ),
-            PeerCall::Create { create, by, address } => reply(
-                accounts
-                    .create_for_peer(&RequestContext::on_behalf_of(by, address), create.0)
-                    .await
-                    .map(Encoded),
-            ),
+                authority,
+            } => {
+                let reserved = async {
+                    let access = self.on_behalf_of(authority, None, None, request).await?;
+                    access.may(Operation::CreateBasin, Some(&name), None, None)?;
+                    accounts.reserve(&sender.location, name, location, holders).await
+                };
+                reply(reserved.await.map(Encoded))
+            }
+            PeerCall::Create {
+                create: Encoded(create),
+                by,
+                address,
+                authority,
+            } => {
+                let created = async {
+                    let access = self.on_behalf_of(authority, by, address, request).await?;
+                    access.may(Operation::CreateBasin, Some(&create.name), None, None)?;
+                    if create.mode == CreateMode::Ensure {
+                        access.may(Operation::ReconfigureBasin, Some(&create.name), None, None)?;
+                    }
+                    accounts.create_for_peer(&access.ctx, create).await
+                };
+                reply(created.await.map(Encoded))
+            }
             PeerCall::Usage {
                 set,
                 asked,
                 basins,
                 totals,
-            } => reply(frontend.cluster_usage(set, asked, &basins, totals).await),
-            PeerCall::BasinUsage { basin, set, asked } => {
-                reply(frontend.cluster_basin_usage(&basin, set, asked).await)
+                authority,
+            } => {
+                let usage = async {
+                    let access = self.on_behalf_of(authority, None, None, request).await?;
+                    access.may(Operation::AccountMetrics, None, None, None)?;
+                    self.frontend.cluster_usage(set, asked, &basins, totals).await
+                };
+                reply(usage.await)
+            }
+            PeerCall::BasinUsage {
+                basin,
+                set,
+                asked,
+                authority,
+            } => {
+                let usage = async {
+                    let access = self.on_behalf_of(authority, None, None, request).await?;
+                    access.may(Operation::BasinMetrics, Some(&basin), None, None)?;
+                    self.frontend.cluster_basin_usage(&basin, set, asked).await
+                };
+                reply(usage.await)
             }
         }
+    }
+
+    /// The client for whom another cluster calls. An earlier release sends at most the ID of its token, and is trusted
+    /// without one.
+    async fn on_behalf_of(
+        &self,
+        authority: Option<Authority>,
+        id: Option<AccessTokenId>,
+        address: Option<SocketAddr>,
+        request: &Parts,
+    ) -> Result<Access, ServiceError> {
+        let (caller, is_operator) = match (authority, id) {
+            (Some(Authority::Token(Encoded(token))), _) => {
+                (self.auth.holder(&token.id, Some(token.key)).await?, false)
+            }
+            (Some(Authority::Guest), _) => (self.auth.caller(&HeaderMap::new()).await?, false),
+            (None, Some(id)) => (self.auth.holder(&id, None).await?, false),
+            (Some(Authority::Operator), _) | (None, None) => (Caller::anybody(), true),
+        };
+        let mut ctx = RequestContext::internal().clone();
+        ctx.address = address;
+        self.access_with(ctx, caller, is_operator, request)
     }
 }
 
@@ -92,12 +151,6 @@ impl Access {
 
     pub fn may_change_locations(&self) -> Result<(), ServiceError> {
         if self.ctx.caller.is_unrestricted() {
-            // A cluster that has stopped serving may have missed revocations. Its operator still needs a way in.
-            if let Some(account) = self.frontend.clusters.account()?
-                && self.ctx.caller.lineage().any(|id| id.as_str() != root::ID)
-            {
-                self.frontend.clusters.may_serve(&account)?;
-            }
             return self.ctx.caller.check();
         }
         let error = ServiceError::new(
@@ -148,8 +201,7 @@ impl Access {
         self.ctx.caller.listed(|scope| &scope.basins).contain(basin)
     }
 
-    /// Hands the request to another cluster, which then decides what a revocation does to it. It no longer counts as
-    /// open here, so that a slow cluster uses up only its own budget.
+    /// Hands the request to another cluster, which then decides what a revocation does to it.
     pub fn forwarded(self, basin: Option<&BasinName>) -> Result<Self, ServiceError> {
         if self.frontend.draining() {
             return Err(ServiceError::draining());
@@ -160,6 +212,6 @@ impl Access {
         self.ctx.exchange.may_wait();
         self.ctx.revocation.submitting();
         self.ctx.revocation.must_finish();
-        Ok(Self { _open: None, ..self })
+        Ok(self)
     }
 }

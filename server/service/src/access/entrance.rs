@@ -12,6 +12,7 @@ use super::{Access, User};
 use crate::audit::Subject;
 use crate::auth::{Auth, Caller, Secret};
 use crate::context::RequestContext;
+use crate::ending::EndSignal;
 use crate::operations::Frontend;
 
 #[derive(Clone)]
@@ -56,7 +57,28 @@ impl Entrance {
 
     /// Completes the context, and counts the request and its connection as the caller's.
     pub(super) fn access(&self, caller: Caller, request: &Parts) -> Result<Access, ServiceError> {
-        let mut ctx = RequestContext::of(&request.extensions).clone();
+        let ctx = RequestContext::of(&request.extensions).clone();
+        self.access_with(ctx, caller, matches!(self.auth, Auth::Operator), request)
+    }
+
+    /// Refuses a client that this cluster must not serve. Its operator still needs a way in, and to see why.
+    pub(super) fn access_with(
+        &self,
+        mut ctx: RequestContext,
+        caller: Caller,
+        is_operator: bool,
+        request: &Parts,
+    ) -> Result<Access, ServiceError> {
+        let (clusters, has_token) = (&self.frontend.clusters, caller.token_id().is_some());
+        let is_exempt = || match request.uri.path() {
+            "/metrics" => true,
+            "/v1/account" | "/v1/cell" => caller.is_root() && (has_token || !clusters.requires_tokens()),
+            _ => false,
+        };
+        if !is_operator {
+            let admitted = clusters.admit(has_token);
+            ctx.membership = Some(admitted.or_else(|why| is_exempt().then(EndSignal::default).ok_or(why))?);
+        }
         if let Some(connection) = ctx.connection.take() {
             connection.set(caller.token_id().cloned().map_or(User::Anybody, User::Token));
         }

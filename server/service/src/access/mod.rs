@@ -71,18 +71,19 @@ impl Access {
         }
     }
 
-    /// Resolves when the caller's token or read link is not valid any more.
+    /// Resolves when the caller's token or read link is not valid any more, or this cluster may no longer serve them.
     pub fn ending(&self) -> Ending {
-        let ending = self.ctx.caller.ending().or_at(self.link_deadline);
-        match self
-            .frontend
-            .clusters
-            .guest_signal()
-            .filter(|_| !self.has_token())
-        {
-            Some(signal) => ending.or(&signal),
-            None => ending,
-        }
+        self.ctx.ending().or_at(self.link_deadline)
+    }
+
+    /// Only the first of these.
+    pub fn token_ending(&self) -> Ending {
+        self.ctx.caller.ending().or_at(self.link_deadline)
+    }
+
+    /// Only the second.
+    pub fn membership_ending(&self) -> Ending {
+        self.ctx.membership.iter().fold(Ending::never(), Ending::or)
     }
 
     /// Resolves when draining begins. Cancel safe.

@@ -20,7 +20,10 @@ impl Access {
         self.may(Operation::AccountMetrics, None, None, None)?;
         let names = self.ctx.caller.listed(|scope| &scope.basins);
         let totals = self.ctx.caller.sees_totals(Operation::AccountMetrics);
-        let mut metrics = self.frontend.account_usage(set, asked, &names, totals).await?;
+        let mut metrics = self
+            .frontend
+            .account_usage(&self.ctx, set, asked, &names, totals)
+            .await?;
         for metric in &mut metrics {
             if let Metric::Label(basins) = metric {
                 basins.values.retain(|basin| !self.is_hidden(basin));
@@ -42,7 +45,7 @@ impl Access {
                        use stream metrics, or a token for all streams or for none";
             return Err(self.too_narrow(Operation::BasinMetrics, Subject::basin(basin), why));
         }
-        self.frontend.basin_usage(basin, set, asked).await
+        self.frontend.basin_usage(&self.ctx, basin, set, asked).await
     }
 
     pub async fn stream_usage(

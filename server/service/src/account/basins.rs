@@ -30,25 +30,26 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 type Entry = Option<Encoded<DirectoryEntry>>;
 
 impl Accounts {
-    /// Creates or ensures a basin in whichever cluster it belongs to. The node's own requests stay in this one.
+    /// Creates or ensures a basin in whichever cluster it belongs to.
     pub(crate) async fn provision(
         &self,
         ctx: &RequestContext,
         account: &Account,
         create: CreateBasin,
         asked: Option<LocationName>,
+        in_this_cluster: bool,
     ) -> Result<BasinProvisioned, ServiceError> {
         let name = &create.name;
         ctx.revocation.submitting();
         self.metadata.linearize().await?;
-        let asked = if ctx.is_internal() {
+        let asked = if in_this_cluster {
             Some(account.location.clone())
         } else {
             asked
         };
         // An existing basin needs no home. A node must also start if the account has disowned its audit basin.
         let mut known = match self.metadata.basin(name) {
-            Ok(basin) if ctx.is_internal() => Some(DirectoryEntry::of(&basin, &account.location)),
+            Ok(basin) if in_this_cluster => Some(DirectoryEntry::of(&basin, &account.location)),
             _ => self
                 .metadata
                 .meta
@@ -80,6 +81,7 @@ impl Accounts {
                     create: Encoded(create.clone()),
                     by: actor.token,
                     address: actor.address,
+                    authority: Some(ctx.authority()),
                 };
                 self.ask(&entry.location, call)
                     .await
@@ -92,7 +94,7 @@ impl Accounts {
                 Err(error) => return Err(error),
                 Ok(mut reply) => {
                     // The home cannot call a node that is still starting.
-                    if entry != entry.with_dates_of(&reply.basin) && !ctx.is_internal() {
+                    if entry != entry.with_dates_of(&reply.basin) && !in_this_cluster {
                         reconcile().await.map_err(|error| {
                             unavailable(format!("the basin was created, but is not listed yet: {error}"))
                         })?;
@@ -120,6 +122,7 @@ impl Accounts {
             name,
             location,
             holders,
+            authority: Some(ctx.authority()),
         };
         Ok(self
             .clusters

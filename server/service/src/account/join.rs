@@ -13,20 +13,19 @@ use millrace_metadata::command::{DirectoryChange, MirrorAccount};
 use millrace_metadata::record::account::{
     Account, Cluster, ClusterSecret, DirectoryEntry, Invitation, MirrorCursor, Roster, Standing,
 };
+use millrace_metadata::record::secret_key;
 use millrace_metadata::state::table::{AccessTokens, Directory, Table};
-use millrace_metadata::version::Version;
+use millrace_metadata::version::{Feature, Version};
 use millrace_server_base::error::ServiceError;
 
 use super::Accounts;
-use super::locations::must_stay_off;
+use super::decide::{self, add_invitation, must_stay_off};
 use super::{Effect, LocationResponse};
 use crate::clusters::{Credential, Encoded, Enrollment, Peer, PeerCall, PeerError, Sender, Status, storage};
+use crate::context::RequestContext;
 
 const CODE_PREFIX: &str = "millrace_join_";
 const CODE_LIFETIME_MS: u64 = 24 * 3600 * 1000;
-const LOCATIONS_MAX: usize = 64;
-/// One command claims all their names.
-const NEW_BASINS_MAX: usize = 40_000;
 const URL_LEN_MAX: usize = 300;
 
 type Enrolled = (Encoded<Roster>, Encoded<MirrorCursor>);
@@ -35,6 +34,7 @@ impl Accounts {
     /// Founds an account if this cluster has none.
     pub(super) async fn invite(
         &self,
+        ctx: &RequestContext,
         location: LocationName,
         url: &str,
         home_url: Option<&str>,
@@ -46,12 +46,13 @@ impl Accounts {
             home_url.map(|it| checked_url(it, plain)).transpose()?,
         );
         let (secret, now_ms) = (ClusterSecret(self.env.random_u128()), self.clusters.now_ms());
+        let records_issuer = self.metadata.has_feature(Feature::AccountActors).await?;
         let invitation = Invitation {
             location: location.clone(),
             url,
             secret_hash: secret.hash(),
             expires_at_ms: now_ms + CODE_LIFETIME_MS,
-            issuer: None,
+            issuer: ctx.caller.as_issuer().filter(|_| records_issuer),
         };
         let edit =
             |roster: &mut Roster| add_invitation(roster, invitation.clone(), home_url.as_deref(), now_ms);
@@ -177,9 +178,11 @@ impl Accounts {
                 let invitation = roster
                     .invitations
                     .iter()
-                    .find(|it| it.secret_hash == sender.secret_hash);
+                    .find(|it| it.secret_hash == sender.secret_hash && self.clusters.is_open(it));
                 let url = invitation
-                    .ok_or_else(|| ServiceError::invalid("the join code has been used"))?
+                    .ok_or_else(|| {
+                        ServiceError::invalid("the join code has been used, or is no longer valid")
+                    })?
                     .url
                     .clone();
                 roster.insert(Cluster {
@@ -196,7 +199,7 @@ impl Accounts {
         }
         let home = self.connected_account()?;
         Ok((
-            Encoded(home.roster.clone()),
+            Encoded(decide::without_issuers(home.roster.clone())),
             Encoded(MirrorCursor {
                 copy_after: Some(Vec::new()),
                 ..home.cursor.clone()
@@ -222,6 +225,14 @@ impl Accounts {
             return Err(ServiceError::invalid(format!(
                 "this cluster is the home; run this on the cluster of location {location}"
             )));
+        }
+        if before.as_ref().is_some_and(|it| {
+            it.standing == Standing::Joined && decide::came_from(it.secret, home.credential.secret)
+        }) {
+            return Ok(LocationResponse {
+                warnings: vec!["this cluster has joined with this code already; nothing was changed".into()],
+                ..LocationResponse::decide([], confirm)
+            });
         }
         let own = before.as_ref().map_or(&self.location, |it| &it.location);
         if *own != location {
@@ -258,7 +269,13 @@ impl Accounts {
             ));
         }
         let (mut effects, directory) = self.compare_tokens(&home, cursor, before.is_some()).await?;
-        effects.extend(self.compare_basins(&location, directory, before.is_some(), &mut enrollment)?);
+        effects.extend(decide::compare_basins(
+            &location,
+            self.own_basins()?,
+            directory,
+            before.is_some(),
+            &mut enrollment,
+        )?);
         effects.push(must_stay_off().of(holder.filter(|_| holder != previous).map(|_| &location)));
         let left = before
             .as_ref()
@@ -270,7 +287,7 @@ impl Accounts {
             return Ok(response);
         }
 
-        let secret = ClusterSecret(self.env.random_u128());
+        let secret = decide::secret_for(home.credential.secret, self.env.random_u128());
         let (Encoded(roster), Encoded(cursor)) = self.exchange_code(home, enrollment, secret).await?;
         let account = Account {
             location: location.clone(),
@@ -359,6 +376,7 @@ impl Accounts {
                 let token = AccessTokens::parse_key(&row.key)
                     .and_then(|key| AccessTokens::decode(&key, &value))
                     .map_err(unreadable)?;
+                // A join code sees only the first half of each hash.
                 if self
                     .metadata
                     .meta
@@ -367,120 +385,43 @@ impl Accounts {
                     .map_err(storage)?
                     .is_some()
                 {
-                    shared.insert(token.secret_hash);
+                    shared.insert(secret_key(&token.secret_hash));
                 } else if is_rejoining && !token.is_over(self.clusters.now_ms()) {
-                    gained.add(&token.id);
+                    gained.add_without_limit(&token.id);
                 }
             }
         }
         Ok((
             vec![
-                self.lost_tokens(|it| !shared.contains(&it.secret_hash)).await?,
+                self.lost_tokens(|it| !shared.contains(&secret_key(&it.secret_hash)))
+                    .await?,
                 gained,
             ],
             directory,
         ))
     }
 
-    /// Adds the basins that the directory lacks to the enrollment, and refuses names that other locations have.
-    fn compare_basins(
-        &self,
-        location: &LocationName,
-        mut directory: BTreeMap<BasinName, LocationName>,
-        is_rejoining: bool,
-        enrollment: &mut Enrollment,
-    ) -> Result<[Effect; 2], ServiceError> {
-        let (mut clashes, mut after, mut has_more) = (Vec::new(), String::new(), true);
-        while has_more {
+    /// With their times of creation and deletion.
+    fn own_basins(&self) -> Result<Vec<(BasinName, u64, Option<u64>)>, ServiceError> {
+        let mut basins = Vec::<(BasinName, _, _)>::new();
+        loop {
+            let after = basins.last().map_or("", |(name, ..)| name.as_str());
             let page = self
                 .metadata
                 .meta
                 .state()
-                .list_basins("", &after, 0)
+                .list_basins("", after, 0)
                 .map_err(storage)?;
-            has_more = page.has_more;
-            for basin in page.items {
-                after = basin.name.to_string();
-                match directory.remove(&basin.name) {
-                    None => enrollment
-                        .basins
-                        .push((basin.name, basin.created_at_ms, basin.deleted_at_ms)),
-                    Some(holder) if holder != *location => clashes.push(format!("{} ({holder})", basin.name)),
-                    Some(_) => {}
-                }
+            basins.extend(
+                page.items
+                    .into_iter()
+                    .map(|it| (it.name, it.created_at_ms, it.deleted_at_ms)),
+            );
+            if !page.has_more {
+                return Ok(basins);
             }
         }
-        if !clashes.is_empty() {
-            return Err(ServiceError::invalid(format!(
-                "other locations have {} of this cluster's basin names; delete one basin of each pair, and wait until it is no longer listed: {}",
-                clashes.len(),
-                clashes[..clashes.len().min(10)].join(", ")
-            )));
-        }
-        if enrollment.basins.len() > NEW_BASINS_MAX {
-            return Err(ServiceError::invalid(format!(
-                "a joining cluster can bring at most {NEW_BASINS_MAX} basins (got {})",
-                enrollment.basins.len()
-            )));
-        }
-        directory.retain(|_, holder| holder == location);
-        let added = enrollment
-            .basins
-            .iter()
-            .map(|(name, ..)| name)
-            .filter(|_| is_rejoining);
-        Ok([
-            Effect::new(
-                "names_freed",
-                "basins of this location that this cluster lacks, whose names are freed",
-            )
-            .of(directory.keys()),
-            Effect::new(
-                "basins_added",
-                "basins that are added to the account, and may have been deleted before",
-            )
-            .of(added),
-        ])
     }
-}
-
-fn add_invitation(
-    roster: &mut Roster,
-    invitation: Invitation,
-    home_url: Option<&str>,
-    now_ms: u64,
-) -> Result<(), ServiceError> {
-    if invitation.location == roster.home {
-        return Err(ServiceError::invalid(format!(
-            "{} is the home's own location; give the other cluster another name",
-            roster.home
-        )));
-    }
-    for cluster in &mut roster.clusters {
-        if let Some(url) = home_url.filter(|_| cluster.location == roster.home) {
-            cluster.url = url.into();
-        }
-        if cluster.url == invitation.url && cluster.location != invitation.location {
-            return Err(ServiceError::invalid(format!(
-                "{} is the URL of location {}",
-                cluster.url, cluster.location
-            )));
-        }
-    }
-    roster
-        .invitations
-        .retain(|it| it.location != invitation.location && it.expires_at_ms > now_ms);
-    roster.invitations.push(invitation);
-    let new = roster
-        .invitations
-        .iter()
-        .filter(|it| roster.cluster(&it.location).is_none());
-    if roster.clusters.len() + new.count() > LOCATIONS_MAX {
-        return Err(ServiceError::invalid(format!(
-            "an account can have at most {LOCATIONS_MAX} locations"
-        )));
-    }
-    Ok(())
 }
 
 /// The invited location, and the home.
@@ -500,6 +441,7 @@ fn parse_code(code: &str) -> Option<(LocationName, Peer)> {
             location,
             url,
             credential,
+            marks_responses: false,
         },
     ))
 }

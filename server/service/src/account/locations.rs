@@ -2,21 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use millrace_api::json::Rfc3339;
 use millrace_api::name::{BasinName, LocationName};
 use millrace_metadata::command::LeaveAccount;
 use millrace_metadata::record::AccessTokenRecord;
-use millrace_metadata::record::account::{Account, Cluster, ClusterSecret, MirrorCursor, Standing};
+use millrace_metadata::record::account::{Account, ClusterSecret};
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use serde_json::json;
 use tokio::task::yield_now;
 
-use super::Accounts;
-use super::must_exist;
+use super::decide::{self, must_stay_off, promoted, usage_lost};
 use super::{
     AccountStatus, Effect, LocationAction, LocationRequest, LocationResponse, LocationStatus, NO_ACCOUNT,
 };
+use super::{Accounts, must_exist};
 use crate::audit::{Detail, Subject};
 use crate::clusters::{Peer, PeerCall, PeerError, Sender, storage, unavailable};
 use crate::context::RequestContext;
@@ -55,7 +54,7 @@ impl Accounts {
                     home_url,
                     plain,
                 } => {
-                    self.invite(location, &url, home_url.as_deref(), plain, requires_tokens)
+                    self.invite(ctx, location, &url, home_url.as_deref(), plain, requires_tokens)
                         .await
                 }
                 LocationAction::Join { code } => self.join(&code, requires_tokens, request.confirm).await,
@@ -99,7 +98,7 @@ impl Accounts {
         };
         (status.location, status.problem) = (
             account.location.clone(),
-            self.clusters.detachment().map(str::to_owned),
+            self.clusters.membership()?.problem().map(str::to_owned),
         );
         let (roster, mut basins) = (&account.roster, self.basins_by_location().await?);
         let blank = |name: &LocationName, url: &str, role: &str| LocationStatus {
@@ -137,10 +136,7 @@ impl Accounts {
                 )
             });
         }
-        let invited = roster
-            .invitations
-            .iter()
-            .filter(|it| it.expires_at_ms > self.clusters.now_ms());
+        let invited = roster.invitations.iter().filter(|it| self.clusters.is_open(it));
         status
             .locations
             .extend(invited.map(|it| blank(&it.location, &it.url, "invited")));
@@ -227,6 +223,7 @@ impl Accounts {
             [
                 must_stay_off().of(secret.map(|_| location)),
                 self.freed_names(location).await?,
+                usage_lost().of(secret.map(|_| location)),
             ],
             confirm,
         );
@@ -269,6 +266,7 @@ impl Accounts {
         let mut effects = vec![
             Effect::new("location_leaves", "locations that leave the account").of([location]),
             self.lost_tokens(|_| home != location).await?,
+            usage_lost().of((home != location).then_some(location)),
             Effect::new(
                 "revocations_lost",
                 "access tokens that were revoked only here, and stay valid elsewhere",
@@ -347,54 +345,9 @@ impl Accounts {
             .latest_account()
             .await?
             .ok_or_else(|| ServiceError::invalid(NO_ACCOUNT))?;
-        let refusal = match account.standing {
-            _ if account.is_home() => Some("this cluster is the home already"),
-            Standing::Removed => self.clusters.detachment(),
-            _ => account
-                .cursor
-                .copy_after
-                .as_ref()
-                .map(|_| "this cluster has only a part of the account; promote another"),
-        };
-        if let Some(why) = refusal {
-            return Err(ServiceError::invalid(why));
-        }
-        let home = &account.roster.home;
-        let since = if account.is_connected() {
-            Rfc3339(account.synced_at_ms).to_string()
-        } else {
-            "the restored state; prefer a member that still runs".into()
-        };
-        let lost = Effect::new("changes_lost", format!("homes whose new tokens, revocations and basin names may be lost if they are later than {since}")).of([home]);
-        let mut ahead = Effect::new(
-            "locations_ahead",
-            "locations that have mirrored more, and should be promoted instead",
-        );
-        let mut rejoining = Effect::new(
-            "locations_rejoin",
-            "locations that must join again before any basin can be created",
-        );
-        for (cluster, status) in account.roster.clusters.iter().zip(self.statuses(&account).await) {
-            let name = &cluster.location;
-            match status {
-                Ok(_) if name == home && account.standing == Standing::Joined => {
-                    return Err(ServiceError::invalid(format!(
-                        "the home, location {home}, is running; stop it first"
-                    )));
-                }
-                _ if name == home || *name == account.location => continue,
-                Ok(status) if status.epoch != account.cursor.epoch => {
-                    return Err(ServiceError::invalid(format!(
-                        "location {name} was promoted or follows another home; join that home instead"
-                    )));
-                }
-                Ok(status) if status.revision > account.cursor.revision => ahead.add(name),
-                _ => {}
-            }
-            rejoining.add(name);
-        }
-        let response =
-            LocationResponse::decide([must_stay_off().of([home]), lost, ahead, rejoining], confirm);
+        decide::may_promote(&account)?;
+        let effects = decide::promotion_effects(&account, self.statuses(&account).await)?;
+        let response = LocationResponse::decide(effects, confirm);
         if response.applied {
             let (epoch, secret) = (self.env.random_u128(), ClusterSecret(self.env.random_u128()));
             let is_unchanged = |now: &&Account| {
@@ -409,41 +362,4 @@ impl Accounts {
         }
         Ok(response)
     }
-}
-
-pub(super) fn must_stay_off() -> Effect {
-    Effect::new(
-        "clusters_retired",
-        "locations whose previous cluster must stay off until it joins again",
-    )
-}
-
-/// A connected cluster keeps its secret, so that the others can still forward to it.
-fn promoted(mut account: Account, epoch: u128, new_secret: ClusterSecret) -> Option<Account> {
-    let roster = &mut account.roster;
-    let former = std::mem::replace(&mut roster.home, account.location.clone());
-    roster.retire(&former);
-    roster.invitations.clear();
-    if roster.default_location == former {
-        roster.default_location = roster.home.clone();
-    }
-    if account.standing == Standing::Detached {
-        account.secret = new_secret;
-        roster.insert(Cluster {
-            secret_hash: new_secret.hash(),
-            ..roster.cluster(&account.location)?.clone()
-        });
-    }
-    for cluster in &mut roster.clusters {
-        cluster.must_rejoin =
-            cluster.location != account.location && !roster.retired.contains(&cluster.secret_hash);
-    }
-    Some(Account {
-        standing: Standing::Joined,
-        cursor: MirrorCursor {
-            epoch,
-            ..MirrorCursor::default()
-        },
-        ..account
-    })
 }

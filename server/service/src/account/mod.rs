@@ -3,16 +3,19 @@
 //! A call that may go to any cluster has two methods: one sends it, and the other answers it, also for this cluster itself.
 
 mod basins;
+mod decide;
 mod join;
 mod locations;
 mod types;
 mod upkeep;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::name::LocationName;
 use millrace_metadata::command::{ChangeRoster, DirectoryChange, MirrorAccount, Proposal, SetAccount};
+use millrace_metadata::record::Issuer;
 use millrace_metadata::record::account::{Account, Cluster, MirrorCursor, Roster, Standing};
 use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
@@ -20,6 +23,7 @@ use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -41,6 +45,8 @@ pub struct Accounts {
     pub(crate) lifecycle: Lifecycle,
     /// The node's setting, which counts until its cluster has joined.
     pub(crate) location: LocationName,
+    /// The revocations that the home has got while this cluster is diverged, and so cannot forget them.
+    pub(crate) passed_on: Mutex<BTreeSet<(Issuer, bool)>>,
 }
 
 impl Accounts {
@@ -93,7 +99,7 @@ impl Accounts {
                 account.roster.home
             ))),
             _ => Err(ServiceError::invalid(
-                self.clusters.detachment().unwrap_or(NO_ACCOUNT),
+                self.clusters.membership()?.problem().unwrap_or(NO_ACCOUNT),
             )),
         }
     }
@@ -108,7 +114,8 @@ impl Accounts {
             audit: self.metadata.audit.basin(),
             problem: self
                 .clusters
-                .detachment()
+                .membership()?
+                .problem()
                 .map(str::to_owned)
                 .or(self.clusters.problem(Problem::Mirror)),
             has_diverged: account.standing == Standing::Diverged,
@@ -138,9 +145,15 @@ impl Accounts {
             if home.roster.retired.contains(&sender.secret_hash) {
                 return Err(PeerError::Removed);
             }
-            view.mirror_step(&home, cursor)
+            let step = view
+                .mirror_step(&home, cursor)
                 .map_err(storage)?
-                .ok_or(PeerError::Diverged)
+                .ok_or(PeerError::Diverged)?;
+            Ok(if sender.is_invited {
+                decide::preview(step)
+            } else {
+                step
+            })
         })
     }
 

@@ -64,7 +64,7 @@ pub struct Effect {
     pub kind: String,
     pub description: String,
     pub count: usize,
-    /// Up to a thousand of the tokens, basins or locations.
+    /// Up to a thousand of the tokens, basins or locations, or all if the operator has to check each.
     pub names: Vec<String>,
 }
 
@@ -83,6 +83,11 @@ impl Effect {
         if self.count <= NAMES_SHOWN {
             self.names.push(name.into());
         }
+    }
+
+    pub(super) fn add_without_limit(&mut self, name: &str) {
+        self.count += 1;
+        self.names.push(name.into());
     }
 
     pub(super) fn of(mut self, names: impl IntoIterator<Item = impl ToString>) -> Self {

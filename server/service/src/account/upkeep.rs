@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use millrace_api::access::Operation;
+use millrace_api::name::LocationName;
 use millrace_metadata::command::{CloseReservation, ForgetRevocation, RevokeToken, RevokeTokenTree};
-use millrace_metadata::record::account::{Account, LocalRevocation};
-use millrace_metadata::version::Version;
+use millrace_metadata::record::account::{Account, LocalRevocation, Standing};
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::runner::TaskHealth;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Accounts;
+use super::{Accounts, decide, must_exist};
 use crate::audit::Subject;
 use crate::auth::Auth;
 use crate::clusters::{Encoded, PeerCall, PeerError, Problem, Status, storage};
-use crate::context::RequestContext;
+use crate::context::{Actor, RequestContext};
 use crate::metadata::change_error;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -29,33 +31,44 @@ type Reservations = BTreeMap<u128, Instant>;
 
 impl Accounts {
     /// Never returns.
-    pub async fn run(&self, auth: Auth) {
-        tokio::join!(self.keep_reporting(), self.keep_checking_members(auth));
+    pub async fn run(&self, auth: Auth, reports: TaskHealth, members: TaskHealth) {
+        tokio::join!(
+            self.keep_reporting(reports),
+            self.keep_checking_members(auth, members)
+        );
     }
 
-    async fn keep_reporting(&self) {
-        let mut reservations = Reservations::new();
+    async fn keep_reporting(&self, health: TaskHealth) {
+        let (mut reservations, problems) = (Reservations::new(), [Problem::Reports, Problem::Disowned]);
         loop {
-            let account = self
-                .clusters
-                .when_leading(&[Problem::Reports, Problem::Disowned], |it| {
-                    it.cursor.copy_after.is_none()
-                })
-                .await;
+            let is_complete =
+                |it: &Account| it.cursor.copy_after.is_none() || it.standing == Standing::Diverged;
+            let account = self.clusters.when_leading(&problems, &health, is_complete).await;
             let mut changes = self.metadata.meta.account_changed();
-            let reported = self
-                .report_revocations()
-                .await
-                .and(self.report_basins(&account, &mut reservations).await);
-            self.clusters.report(
-                Problem::Reports,
-                reported
-                    .err()
-                    .map(|error| format!("failed to report to the account's home: {error}")),
-            );
+            let revocations = self.report_revocations().await;
+            let rest = if account.standing == Standing::Joined {
+                self.report_basins(&account, &mut reservations).await
+            } else {
+                self.ask_if_removed(&account).await
+            };
+            let problem = revocations
+                .and(rest)
+                .err()
+                .map(|error| format!("failed to report to the account's home: {error}"));
+            health.record(0, problem.as_ref());
+            self.clusters.report(Problem::Reports, problem);
             sleep(PAUSE).await;
             let _ = timeout(INTERVAL, changes.changed()).await;
         }
+    }
+
+    /// A diverged member no longer polls, which is how the others hear of that.
+    async fn ask_if_removed(&self, account: &Account) -> Result<(), ServiceError> {
+        let status = self.status_of(&account.roster.home).await;
+        if let Err(error) = &status {
+            self.clusters.heed(account, error).await;
+        }
+        Ok(status.map(drop)?)
     }
 
     async fn report_basins(
@@ -114,36 +127,69 @@ impl Accounts {
 
     /// Passes on to the home the revocations that were made here.
     pub(crate) async fn report_revocations(&self) -> Result<(), ServiceError> {
-        loop {
-            let Some(revocation) = self
-                .metadata
-                .meta
-                .state()
-                .local_revocations(1)
-                .map_err(storage)?
-                .pop()
-            else {
-                return Ok(());
-            };
-            match self.home()? {
-                Some(home) => {
-                    self.clusters
-                        .call::<()>(&home, &PeerCall::Revoke(Encoded(revocation.clone())))
-                        .await?;
-                }
-                None => self.revoke_for_member(revocation.clone()).await?,
-            }
-            // Otherwise an earlier reply of the home could bring the token back.
-            self.wait_for_mirror().await?;
-            self.commit(ForgetRevocation { revocation }).await?;
+        let account = self.connected_account()?;
+        let is_diverged = account.standing == Standing::Diverged;
+        if !is_diverged {
+            self.passed_on.lock().clear();
         }
+        let revocations = self
+            .metadata
+            .meta
+            .state()
+            .local_revocations(usize::MAX)
+            .map_err(storage)?;
+        let home = must_exist(&account.roster, &account.roster.home)?;
+        for page in revocations.chunks(PAGE) {
+            for revocation in page {
+                let key = (revocation.token.clone(), revocation.cascade);
+                if self.passed_on.lock().contains(&key) {
+                    continue;
+                }
+                let by = revocation
+                    .by
+                    .clone()
+                    .filter(|_| home.version.has(Feature::AccountActors));
+                let revocation = LocalRevocation {
+                    by,
+                    ..revocation.clone()
+                };
+                match self.home()? {
+                    Some(home) => {
+                        self.clusters
+                            .call::<()>(&home, &PeerCall::Revoke(Encoded(revocation)))
+                            .await?;
+                    }
+                    None => self.revoke_for_member(revocation, &account.location).await?,
+                }
+                self.passed_on.lock().extend(is_diverged.then_some(key));
+            }
+            if !is_diverged {
+                // Otherwise an earlier reply of the home could bring the tokens back.
+                self.wait_for_mirror().await?;
+                let forget = |it: &LocalRevocation| {
+                    self.commit(ForgetRevocation {
+                        revocation: it.clone(),
+                    })
+                };
+                try_join_all(page.iter().map(forget)).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) async fn revoke_for_member(
         &self,
-        LocalRevocation { token, cascade, .. }: LocalRevocation,
+        LocalRevocation { token, cascade, by }: LocalRevocation,
+        member: &LocationName,
     ) -> Result<(), ServiceError> {
-        let (ctx, failed) = (RequestContext::internal(), |error| change_error(&error));
+        let by = by.unwrap_or_default();
+        let ctx = &RequestContext::on_behalf_of(Actor {
+            token: by.token,
+            address: by.address.and_then(|it| it.parse().ok()),
+            certificate: by.certificate.map(Into::into),
+            location: Some(member.clone()),
+        });
+        let failed = |error| change_error(&error);
         self.latest_home().await?;
         if cascade {
             while !self
@@ -197,42 +243,26 @@ impl Accounts {
         .await
     }
 
-    async fn keep_checking_members(&self, auth: Auth) {
+    async fn keep_checking_members(&self, auth: Auth, health: TaskHealth) {
         loop {
             let home = self
                 .clusters
-                .when_leading(&[Problem::Members], Account::is_home)
+                .when_leading(&[Problem::Members], &health, Account::is_home)
                 .await;
-            let (mut problems, mut answers) = (Vec::new(), BTreeMap::new());
-            for (cluster, status) in home.roster.clusters.iter().zip(self.statuses(&home).await) {
-                match status {
-                    Ok(_) if cluster.must_rejoin => problems.push(format!(
-                        "location {} must join the account again",
-                        cluster.location
-                    )),
-                    Ok(status) => drop(answers.insert(cluster.secret_hash, status)),
-                    Err(error) => {
-                        self.clusters.heed(&home, &error).await;
-                        problems.push(error.to_string());
-                    }
-                }
+            let statuses = self.statuses(&home).await;
+            for error in statuses.iter().filter_map(|it| it.as_ref().err()) {
+                self.clusters.heed(&home, error).await;
             }
+            let (mut problems, answers) = decide::check_members(&home.roster, statuses);
             let recorded = self.edit_roster(&[], |roster| {
                 roster.requires_tokens |= auth.requires_tokens();
-                for cluster in &mut roster.clusters {
-                    if let Some(status) = answers.get(&cluster.secret_hash) {
-                        cluster.version = cluster.version.max(Version(status.version));
-                        cluster.audit.clone_from(&status.audit);
-                        cluster.must_rejoin |= status.has_diverged;
-                    }
-                }
+                decide::record_statuses(roster, &answers);
                 Ok(())
             });
             problems.extend(recorded.await.err().map(|error| error.to_string()));
-            self.clusters.report(
-                Problem::Members,
-                (!problems.is_empty()).then(|| problems.join("; ")),
-            );
+            let problem = (!problems.is_empty()).then(|| problems.join("; "));
+            health.record(problems.len(), problem.as_ref());
+            self.clusters.report(Problem::Members, problem);
             sleep(INTERVAL).await;
         }
     }

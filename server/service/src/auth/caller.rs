@@ -189,6 +189,15 @@ impl Caller {
         self.0.as_ref().map(|known| &known.token.id)
     }
 
+    pub(crate) fn as_issuer(&self) -> Option<Issuer> {
+        self.0.as_ref().map(|known| known.token.as_issuer())
+    }
+
+    /// Whether the caller has the root token, or needs none.
+    pub(crate) fn is_root(&self) -> bool {
+        self.lineage().all(|id| id.as_str() == super::root::ID)
+    }
+
     /// The IDs whose limits the caller counts against: of its token, and then of that token's issuers.
     pub fn lineage(&self) -> impl Iterator<Item = &AccessTokenId> {
         let issuers = self.0.as_ref().map_or(&[][..], |known| &known.token.issuers[..]);

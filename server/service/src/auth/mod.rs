@@ -22,6 +22,8 @@ mod totals;
 use std::sync::Arc;
 
 use http::HeaderMap;
+use millrace_api::name::AccessTokenId;
+use millrace_metadata::record::SecretKey;
 use millrace_server_base::error::ServiceError;
 
 pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
@@ -35,6 +37,8 @@ pub use crate::ending::Ending;
 pub enum Auth {
     /// Whoever reaches the port may do everything.
     Open,
+    /// The same for the socket in the data directory and the cluster port, which serve whatever the account says.
+    Operator,
     /// Also on every node of a cluster, which may require tokens at any time: see [`Tokens::require`].
     Tokens(Arc<Tokens>),
 }
@@ -58,8 +62,20 @@ impl Auth {
     /// for too long to say.
     pub async fn caller(&self, headers: &HeaderMap) -> Result<Caller, ServiceError> {
         match self {
-            Self::Open => Ok(Caller::anybody()),
+            Self::Open | Self::Operator => Ok(Caller::anybody()),
             Self::Tokens(tokens) => tokens.caller(headers).await,
+        }
+    }
+
+    /// The holder of a token that another cluster has seen. Earlier releases name only its ID.
+    pub(crate) async fn holder(
+        &self,
+        id: &AccessTokenId,
+        key: Option<SecretKey>,
+    ) -> Result<Caller, ServiceError> {
+        match self {
+            Self::Open | Self::Operator => Ok(Caller::anybody()),
+            Self::Tokens(tokens) => tokens.holder(id, key).await,
         }
     }
 
@@ -70,7 +86,7 @@ impl Auth {
             return Err(link::invalid());
         }
         match self {
-            Self::Open => Ok(Caller::anybody()),
+            Self::Open | Self::Operator => Ok(Caller::anybody()),
             Self::Tokens(tokens) => tokens.link_holder(link).await,
         }
     }

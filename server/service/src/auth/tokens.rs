@@ -19,8 +19,10 @@ use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
+use millrace_api::name::AccessTokenId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::AccessTokenRecord;
+use millrace_metadata::record::SecretKey;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
@@ -72,6 +74,7 @@ struct InUse {
 
 impl Tokens {
     pub fn new(meta: Meta, env: Env, clock: CellClock, grace: Duration, clusters: Arc<Clusters>) -> Self {
+        clusters.set_can_check_tokens();
         Self {
             meta,
             env,
@@ -118,8 +121,23 @@ impl Tokens {
             let token = self.meta.state().access_token_like(&hash).ok()??;
             expires_ms(&token).filter(|_| token.secret_hash.ct_eq(&hash).into())
         };
-        let refusal = || self.refusal(secret.claimed_expiry_ms().or_else(stored_expiry));
-        self.identify(|| self.find(&hash), refusal).await
+        let expired = || self.expired(secret.claimed_expiry_ms().or_else(stored_expiry));
+        self.identify(|| self.find(&hash), expired, unknown).await
+    }
+
+    pub(super) async fn holder(
+        self: &Arc<Self>,
+        id: &AccessTokenId,
+        key: Option<SecretKey>,
+    ) -> Result<Caller, ServiceError> {
+        if let Some(guests) = self.guests.load().as_deref() {
+            return Ok(Caller::guest(guests.clone()));
+        }
+        let find = || {
+            let token = self.unexpired(self.meta.state().at_once(|state| state.access_token(id)))?;
+            Ok(token.filter(|token| key.is_none_or(|key| key == token.as_issuer().key)))
+        };
+        self.identify(find, || None, unknown).await
     }
 
     pub(super) async fn link_holder(self: &Arc<Self>, link: &Link) -> Result<Caller, ServiceError> {
@@ -132,26 +150,25 @@ impl Tokens {
             Ok(token.filter(|token| link.is_signed_by(Some(token))))
         };
         // A link often expires together with its token.
-        let refusal = || {
-            if link.expires_at_ms <= self.clock.time_for_expiry() {
-                link_expired()
-            } else {
-                link::invalid()
-            }
-        };
-        self.identify(signer, refusal).await
+        let expired = || (link.expires_at_ms <= self.clock.time_for_expiry()).then(link_expired);
+        self.identify(signer, expired, link::invalid).await
     }
 
-    /// The caller whose token `find` returns. Asks the leader before it fails with `unknown`.
+    /// The caller whose token `find` returns. Asks the leader and the home before it fails with `unknown`, but nobody
+    /// about one that has `expired`.
     async fn identify(
         self: &Arc<Self>,
         find: impl Fn() -> Result<Option<AccessTokenRecord>, ServiceError>,
+        expired: impl Fn() -> Option<ServiceError>,
         unknown: impl FnOnce() -> ServiceError,
     ) -> Result<Caller, ServiceError> {
         if self.is_current()
             && let Some(token) = find()?
         {
             return Ok(Caller::with(token, self.clone()));
+        }
+        if let Some(why) = expired() {
+            return Err(why);
         }
         let is_up_to_date = planted(Bug::TokenUnasked) || self.catch_up().await;
         if !self.is_current() {
@@ -167,7 +184,13 @@ impl Tokens {
             let why = "cannot validate this access token: this cluster does not know it, and the account's home is unreachable; retry";
             return Err(ServiceError::new(ErrorCode::Unavailable, why));
         }
-        let token = find()?.ok_or_else(|| if is_up_to_date { unknown() } else { self.cut_off() })?;
+        let token = find()?.ok_or_else(|| {
+            if is_up_to_date {
+                expired().unwrap_or_else(unknown)
+            } else {
+                self.cut_off()
+            }
+        })?;
         Ok(Caller::with(token, self.clone()))
     }
 
@@ -190,14 +213,17 @@ impl Tokens {
 
     /// The error for a token that is not valid.
     fn refusal(&self, expires_ms: Option<u64>) -> ServiceError {
-        if expires_ms.is_some_and(|at| at <= self.clock.time_for_expiry()) {
+        self.expired(expires_ms).unwrap_or_else(unknown)
+    }
+
+    fn expired(&self, expires_ms: Option<u64>) -> Option<ServiceError> {
+        let has_expired = expires_ms.is_some_and(|at| at <= self.clock.time_for_expiry());
+        has_expired.then(|| {
             ServiceError::new(
                 ErrorCode::Authn,
                 "the access token has expired; request a new one",
             )
-        } else {
-            unknown()
-        }
+        })
     }
 
     /// The token with this secret, if it is valid.
@@ -274,12 +300,6 @@ impl Tokens {
 
     fn look_at_sessions(&self) {
         let is_current = self.is_current();
-        let refusal = self
-            .clusters
-            .account()
-            .ok()
-            .flatten()
-            .and_then(|it| self.clusters.may_serve(&it).err());
         self.in_use.lock().retain(|hash, in_use| {
             if !in_use.signal.is_shared() {
                 return false;
@@ -288,7 +308,7 @@ impl Tokens {
                 _ if !is_current => Some(self.cut_off()),
                 Ok(None) => Some(self.refusal(in_use.expires_ms)),
                 // An error of the disk ends the node, not the session.
-                Ok(Some(_)) | Err(_) => refusal.clone(),
+                Ok(Some(_)) | Err(_) => None,
             };
             let Some(why) = over else { return true };
             in_use.signal.end(why);

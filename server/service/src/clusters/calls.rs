@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use http::{HeaderName, HeaderValue, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
 use millrace_api::access::Names;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ErrorBody, Interval};
@@ -15,16 +15,18 @@ use millrace_api::name::{AccessTokenId, BasinName, LocationName};
 use millrace_metadata::codec::{Proto, from_proto, strictly};
 use millrace_metadata::command::{BasinProvisioned, CreateBasin, MirrorAccount};
 use millrace_metadata::pb;
+use millrace_metadata::record::Issuer;
 use millrace_metadata::record::account::{
     Account, ClusterSecret, DirectoryEntry, LocalRevocation, MirrorCursor, Roster, SecretHash, Standing,
 };
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use prost::Message;
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
-use super::{Clusters, Lane, unavailable};
+use super::{Clusters, Lane, OpenRequest, Pool, unavailable};
 
 pub const PEER_PATH: &str = "/v1/account/peer";
 pub const CREDENTIAL: HeaderName = HeaderName::from_static("millrace-account-key");
@@ -46,12 +48,16 @@ pub enum PeerCall {
         name: BasinName,
         location: Option<LocationName>,
         holders: Vec<AccessTokenId>,
+        #[serde(default)]
+        authority: Option<Authority>,
     },
     /// [`BasinProvisioned`].
     Create {
         create: Encoded<CreateBasin>,
         by: Option<AccessTokenId>,
         address: Option<SocketAddr>,
+        #[serde(default)]
+        authority: Option<Authority>,
     },
     /// To the home: nothing, once the directory shows these basins as the location has them.
     Reconcile {
@@ -68,16 +74,32 @@ pub enum PeerCall {
         asked: Asked,
         basins: Names,
         totals: bool,
+        #[serde(default)]
+        authority: Option<Authority>,
     },
     BasinUsage {
         basin: BasinName,
         set: BasinSet,
         asked: Asked,
+        #[serde(default)]
+        authority: Option<Authority>,
     },
     /// To the home, with an invitation: its roster and cursor.
     Enroll(Enrollment),
     /// To the home: nothing.
     Leave,
+}
+
+/// For whom a call is made. Its receiver authorizes it, because the caller may have missed a revocation. Earlier releases
+/// neither send nor read this.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Authority {
+    Token(Encoded<Issuer>),
+    /// A client without a token.
+    Guest,
+    /// A node, or an operator at its socket or cluster port.
+    Operator,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -157,6 +179,7 @@ encoded! {
     BasinProvisioned = pb::response::Provisioned;
     CreateBasin = pb::CreateBasin;
     DirectoryEntry = pb::DirectoryEntry;
+    Issuer = pb::Issuer;
     LocalRevocation = pb::LocalRevocation;
     MirrorAccount = pb::MirrorAccount;
     MirrorCursor = pb::MirrorCursor;
@@ -212,6 +235,10 @@ pub struct Credential {
 }
 
 impl Credential {
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        Self::parse(headers.get(CREDENTIAL)?.to_str().ok()?)
+    }
+
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
         let (secret, recipient) = bytes.split_first_chunk()?;
@@ -237,6 +264,8 @@ pub struct Peer {
     pub location: LocationName,
     pub url: String,
     pub credential: Credential,
+    /// Its cluster version shows that all of its nodes send [`ANSWER`](super::ANSWER).
+    pub marks_responses: bool,
 }
 
 impl Peer {
@@ -262,6 +291,7 @@ impl Peer {
         Ok(Self {
             location: location.clone(),
             url: cluster.url.clone(),
+            marks_responses: cluster.version.has(Feature::MarkedResponses),
             credential,
         })
     }
@@ -279,9 +309,7 @@ impl Clusters {
             PeerCall::Poll { wait_ms, .. } => Duration::from_millis(wait_ms + 5000),
             _ => Duration::from_secs(15),
         };
-        let reply = timeout(limit, self.exchange(peer, call))
-            .await
-            .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()));
+        let reply = exchange(&self.pool(peer), peer, call, limit).await;
         let reply = reply.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         match reply.map_err(|why| unavailable(format!("cannot reach location {}: {why}", peer.location)))? {
             Err(PeerError::Rejected(why)) => Err(PeerError::Rejected(format!(
@@ -291,36 +319,44 @@ impl Clusters {
             reply => reply,
         }
     }
+}
 
-    async fn exchange(
-        &self,
-        peer: &Peer,
-        call: &PeerCall,
-    ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
-        let head = Request::post(PEER_PATH)
-            .header(CREDENTIAL, peer.credential.header())
-            .header(header::CONTENT_TYPE, "application/json");
-        let mut request = self
-            .pool(&peer.url)
-            .open(Lane::Control, head.body(())?, false)
-            .await?;
-        // An early response explains a failure to send.
-        let _ = request.body.send_data(serde_json::to_vec(call)?.into(), true);
-        let (head, mut body) = (&mut request.response).await?.into_parts();
-        let mut bytes = Vec::new();
-        while !body.is_end_stream()
-            && let Some(data) = body.data().await.transpose()?
-        {
-            body.flow_control().release_capacity(data.len())?;
-            bytes.extend_from_slice(&data);
-            if bytes.len() > REPLY_BYTES_MAX {
-                return Err("the response is too large".into());
-            }
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// A failure retires the connection, which may lead to a dead node or to the name's former address.
+async fn exchange(pool: &Pool, peer: &Peer, call: &PeerCall, limit: Duration) -> Result<Vec<u8>, Failure> {
+    let head = Request::post(PEER_PATH)
+        .header(CREDENTIAL, peer.credential.header())
+        .header(header::CONTENT_TYPE, "application/json");
+    let (deadline, late) = (Instant::now() + limit, || {
+        Failure::from(format!("no response within {limit:?}"))
+    });
+    let opened = timeout_at(deadline, pool.open(Lane::Control, head.body(())?, false));
+    let mut request = opened.await.map_err(|_| late())??;
+    // An early response explains a failure to send.
+    let _ = request.body.send_data(serde_json::to_vec(call)?.into(), true);
+    let reply = timeout_at(deadline, receive(&mut request)).await;
+    reply
+        .unwrap_or_else(|_| Err(late()))
+        .inspect_err(|_| pool.retire(&request.stream))
+}
+
+async fn receive(request: &mut OpenRequest) -> Result<Vec<u8>, Failure> {
+    let (head, mut body) = (&mut request.response).await?.into_parts();
+    let mut bytes = Vec::new();
+    while !body.is_end_stream()
+        && let Some(data) = body.data().await.transpose()?
+    {
+        request.stream.heard();
+        body.flow_control().release_capacity(data.len())?;
+        bytes.extend_from_slice(&data);
+        if bytes.len() > REPLY_BYTES_MAX {
+            return Err("the response is too large".into());
         }
-        if head.status != StatusCode::OK {
-            let detail = json::parse::<ErrorBody>(&bytes).map(|it| format!(": {}", it.message));
-            return Err(format!("HTTP {}{}", head.status, detail.unwrap_or_default()).into());
-        }
-        Ok(bytes)
     }
+    if head.status != StatusCode::OK {
+        let detail = json::parse::<ErrorBody>(&bytes).map(|it| format!(": {}", it.message));
+        return Err(format!("HTTP {}{}", head.status, detail.unwrap_or_default()).into());
+    }
+    Ok(bytes)
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use millrace_metadata::record::account::Standing;
 use millrace_server_base::lifecycle::condition::{
     ACCOUNT_DETACHED, ACCOUNT_LOST, BASIN_DISOWNED, HOME_UNREACHABLE, LOCATION_UNREACHABLE, Rule,
 };
@@ -45,30 +44,15 @@ impl Clusters {
                 .map(|(problem, why)| (rule(problem), why.clone())),
         );
         found.dedup_by_key(|(rule, _)| rule.name);
-        let refuses = matches!(self.account(), Ok(Some(account)) if self.may_serve(&account).is_err());
-        let rule = if refuses { &ACCOUNT_LOST } else { &ACCOUNT_DETACHED };
-        found.extend(self.detachment().map(|why| (rule, why.to_owned())));
+        if let Ok(membership) = self.membership() {
+            let rule = if membership.serves() {
+                &ACCOUNT_DETACHED
+            } else {
+                &ACCOUNT_LOST
+            };
+            found.extend(membership.problem().map(|why| (rule, why.to_owned())));
+        }
         found
-    }
-
-    /// Why this cluster no longer follows its account.
-    pub(crate) fn detachment(&self) -> Option<&'static str> {
-        let account = self.meta.state().account().ok()??;
-        Some(match account.standing {
-            Standing::Removed => {
-                "this cluster was removed from its account or replaced, and refuses requests until it joins again or leaves"
-            }
-            Standing::Detached => {
-                "this cluster was restored or recovered, and is detached from its account until it joins again"
-            }
-            Standing::Diverged => {
-                "the account's home has lost changes that this cluster has, so mirroring has stopped; promote a member"
-            }
-            Standing::Joined if self.may_serve(&account).is_err() => {
-                "the account's home has been unreachable for longer than home-grace, so this cluster refuses requests"
-            }
-            Standing::Joined => return None,
-        })
     }
 
     pub fn register(self: &Arc<Self>, registry: &mut Registry) {
@@ -80,13 +64,13 @@ impl Clusters {
         let help = "Time since this member cluster recorded contact with its home; up to a minute is normal";
         metrics.gauge_if_known("account_sync_age_seconds", help, |it| {
             let account = it.account().ok()?.filter(|it| it.is_member())?;
-            Some(it.sync_age(&account).as_secs())
+            Some(it.since(account.synced_at_ms).as_secs())
         });
         let help = "Requests for another location that this node has received";
         metrics.counters("location_requests", help, |it| {
             it.samples(|pool| pool.forwarded.get())
         });
-        let help = "Requests for another location that could not be forwarded, or broke off";
+        let help = "Requests for another location that could not be forwarded, broke off, or were cut because their client did not read";
         metrics.counters("location_failures", help, |it| {
             it.samples(|pool| pool.failures.get())
         });
@@ -109,7 +93,7 @@ impl Clusters {
             .map(|it| {
                 (
                     vec![("location", it.location.to_string())],
-                    read(&self.pool(&it.url)),
+                    read(&self.pool_at(&it.url)),
                 )
             })
             .collect()

@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use millrace_api::bug::{Bug, planted};
 use millrace_metadata::command::{MirrorAccount, SetAccount};
 use millrace_metadata::record::account::{Account, Standing};
 use millrace_raft::error::MetaError;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::runner::TaskHealth;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -18,6 +22,10 @@ const REJOIN_TIME: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// An idle member records its contact with the home at least this often.
 const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// How long a starting node tries to learn what has happened to its cluster.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// A task with nothing to do on this node reports that so often.
+const IDLE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two calls to the home, however many requests wait.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
@@ -57,12 +65,60 @@ impl Clusters {
 
     /// [`Self::catch_up`] for one caller.
     pub(crate) async fn sync(&self, limit: Duration) -> Result<(), ServiceError> {
-        timeout(limit, self.reach_home_revision())
+        Ok(timeout(limit, self.reach_home_revision())
             .await
-            .map_err(|_| home_timeout())?
+            .map_err(|_| home_timeout())??)
     }
 
-    async fn reach_home_revision(&self) -> Result<(), ServiceError> {
+    /// Before a node serves: its cluster may have been removed while it was off, or have missed revocations. Returns when
+    /// it has caught up or recorded its removal, or has tried for a moment.
+    pub async fn confirm_membership(&self) {
+        let Some(account) = self.account().ok().flatten().filter(|it| it.is_connected()) else {
+            return;
+        };
+        if planted(Bug::RemovedServesAtStart)
+            || !timeout(CONFIRM_TIMEOUT, self.is_removed(&account))
+                .await
+                .unwrap_or(false)
+        {
+            return;
+        }
+        while matches!(self.account(), Ok(Some(now)) if now.secret == account.secret && now.is_connected()) {
+            self.heed(&account, &PeerError::Removed).await;
+        }
+    }
+
+    async fn is_removed(&self, account: &Account) -> bool {
+        if account.is_member() && account.standing == Standing::Joined {
+            loop {
+                match self.reach_home_revision().await {
+                    Ok(()) => return false,
+                    Err(PeerError::Removed) => return true,
+                    Err(_) if !matches!(self.account(), Ok(Some(now)) if now.standing == Standing::Joined) => {
+                        return false;
+                    }
+                    Err(_) => sleep(RETRY_PAUSE).await,
+                }
+            }
+        }
+        // A promoted member tells a former home. Each is asked once, since a home serves without its members.
+        let others = account
+            .roster
+            .clusters
+            .iter()
+            .filter(|it| it.location != account.location);
+        let peers = Vec::from_iter(others.filter_map(|it| Peer::of(account, &it.location).ok()));
+        let mut answers =
+            FuturesUnordered::from_iter(peers.iter().map(|it| self.call::<Status>(it, &PeerCall::Status)));
+        while let Some(answer) = answers.next().await {
+            if matches!(answer, Err(PeerError::Removed)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn reach_home_revision(&self) -> Result<(), PeerError> {
         let mut changes = self.meta.account_changed();
         self.meta.linearize().await.map_err(meta_error)?;
         let Some(account) = self.account()?.filter(|it| !it.is_home()) else {
@@ -78,10 +134,12 @@ impl Clusters {
         Ok(())
     }
 
-    /// Waits until this node leads a cluster whose account matches. Meanwhile it has no such `problems` to report.
+    /// Waits until this node leads a connected cluster whose account matches. Meanwhile it has no such `problems`, and
+    /// its task is idle.
     pub(crate) async fn when_leading(
         &self,
         problems: &[Problem],
+        health: &TaskHealth,
         matches: fn(&Account) -> bool,
     ) -> Arc<Account> {
         let (mut changes, mut leadership) = (self.meta.account_changed(), self.meta.leadership());
@@ -90,7 +148,7 @@ impl Clusters {
                 .account()
                 .ok()
                 .flatten()
-                .filter(|it| it.standing == Standing::Joined && matches(it));
+                .filter(|it| it.is_connected() && matches(it));
             let leads = leadership.borrow_and_update().leads;
             if let Some(account) = account.clone().filter(|_| leads) {
                 return account;
@@ -98,36 +156,42 @@ impl Clusters {
             for problem in problems {
                 self.report(*problem, None);
             }
+            health.idle();
             tokio::select! {
                 biased;
                 Ok(()) = changes.changed() => {}
                 Ok(()) = leadership.changed(), if account.is_some() => {}
-                else => std::future::pending().await,
+                () = sleep(IDLE_REPORT_INTERVAL) => {}
             }
         }
     }
 
     /// Never returns.
-    pub async fn run(self: Arc<Self>) {
-        tokio::join!(self.mirror(), self.run_catch_ups(), self.end_guest_sessions());
+    pub async fn run(self: Arc<Self>, mirror: TaskHealth) {
+        tokio::join!(
+            self.mirror(mirror),
+            self.run_catch_ups(),
+            self.end_refused_sessions(),
+            self.drop_unused_pools()
+        );
     }
 
-    async fn mirror(&self) {
+    async fn mirror(&self, health: TaskHealth) {
+        let mirrors = |it: &Account| it.is_member() && it.standing == Standing::Joined;
         loop {
-            let account = self.when_leading(&[Problem::Mirror], Account::is_member).await;
+            let account = self.when_leading(&[Problem::Mirror], &health, mirrors).await;
             let polled = tokio::select! {
                 biased;
                 polled = self.poll(&account) => polled,
                 () = self.rejoined(&account) => continue,
             };
             let home = &account.roster.home;
-            self.report(
-                Problem::Mirror,
-                polled
-                    .as_ref()
-                    .err()
-                    .map(|error| format!("failed to mirror the account from {home}: {error}")),
-            );
+            let problem = polled
+                .as_ref()
+                .err()
+                .map(|error| format!("failed to mirror the account from {home}: {error}"));
+            health.record(0, problem.as_ref());
+            self.report(Problem::Mirror, problem);
             if let Err(error) = polled {
                 self.heed(&account, &error).await;
                 sleep(RETRY_PAUSE).await;

@@ -2,8 +2,14 @@
 //!
 //! It runs before the node serves. What needs the whole service is in `account`.
 
+mod buffers;
 mod calls;
+mod connection;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod health;
+mod lanes;
+mod membership;
 mod mirror;
 mod pool;
 mod probe;
@@ -11,27 +17,38 @@ mod probe;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use http::HeaderMap;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, LocationName};
 use millrace_metadata::error::StoreError;
-use millrace_metadata::record::account::{Account, SecretHash, Standing};
+use millrace_metadata::record::account::{Account, Invitation, SecretHash, Standing};
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::memory::{Budget, Sizes};
+use millrace_server_base::memory::{Budget, Client, Memory, Sizes};
 use parking_lot::Mutex;
 
+pub use self::buffers::ResponseBuffer;
 pub use self::calls::{
-    AccountSet, Asked, BasinSet, CREDENTIAL, Credential, Encoded, Enrollment, PEER_PATH, Peer, PeerCall,
-    PeerError, Status,
+    AccountSet, Asked, Authority, BasinSet, CREDENTIAL, Credential, Encoded, Enrollment, PEER_PATH, Peer,
+    PeerCall, PeerError, Status,
 };
+use self::connection::Dialer;
+pub use self::connection::{SEND_BUFFER_BYTES, connector};
 pub(crate) use self::health::Problem;
-pub use self::pool::{Lane, OpenRequest, Pool, connector};
-use crate::ending::{EndSignal, turned_on};
+pub use self::lanes::Lane;
+pub use self::membership::Membership;
+pub use self::pool::{OpenRequest, Pool, Stream, Unsent};
+pub use self::probe::ANSWER;
+use crate::ending::EndSignal;
+
+/// The least for [`ClusterOptions::connections_max`].
+const CONNECTIONS_MIN: usize = 128;
 
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
@@ -39,6 +56,8 @@ pub struct ClusterOptions {
     pub ca: Option<PathBuf>,
     /// How long a member serves without its home.
     pub home_grace: Duration,
+    /// For the requests that this node forwards, to all clusters together.
+    pub connections_max: usize,
     /// For tests: the length of the history of an account that this node founds.
     pub changes_kept: Option<u64>,
 }
@@ -48,8 +67,16 @@ impl Default for ClusterOptions {
         Self {
             ca: None,
             home_grace: Duration::from_secs(24 * 3600),
+            connections_max: usize::MAX / 2,
             changes_kept: None,
         }
+    }
+}
+
+impl ClusterOptions {
+    /// Lowers the connections for forwarding to this many, but not below a working minimum.
+    pub fn limit_connections(&mut self, most: usize) {
+        self.connections_max = self.connections_max.min(most).max(CONNECTIONS_MIN);
     }
 }
 
@@ -62,8 +89,11 @@ pub struct Clusters {
     /// By URL.
     pools: Mutex<BTreeMap<String, Arc<Pool>>>,
     catch_ups: mirror::CatchUps,
-    /// Shared by the sessions without a token.
-    guests: Mutex<EndSignal>,
+    connections: Budget,
+    buffers: Arc<Mutex<buffers::Buffers>>,
+    /// Shared by the sessions without a token, and by those with one.
+    sessions: [ArcSwap<EndSignal>; 2],
+    can_check_tokens: AtomicBool,
     problems: Mutex<BTreeMap<Problem, String>>,
 }
 
@@ -79,6 +109,7 @@ pub struct Sender {
 impl Clusters {
     pub fn new(meta: Meta, env: Env, clock: CellClock, options: ClusterOptions, memory: Sizes) -> Self {
         Self {
+            connections: Budget::new("connections", options.connections_max, Duration::ZERO),
             meta,
             env,
             clock,
@@ -86,7 +117,9 @@ impl Clusters {
             memory,
             pools: Mutex::default(),
             catch_ups: Default::default(),
-            guests: Mutex::default(),
+            buffers: Arc::default(),
+            sessions: Default::default(),
+            can_check_tokens: AtomicBool::new(false),
             problems: Mutex::default(),
         }
     }
@@ -94,11 +127,17 @@ impl Clusters {
     /// `None` if this cluster has joined nothing, or is detached.
     pub fn account(&self) -> Result<Option<Arc<Account>>, ServiceError> {
         Ok(self
-            .meta
-            .state()
-            .account()
-            .map_err(storage)?
+            .stored_account()?
             .filter(|it| it.standing != Standing::Detached))
+    }
+
+    fn stored_account(&self) -> Result<Option<Arc<Account>>, ServiceError> {
+        self.meta.state().account().map_err(storage)
+    }
+
+    /// This node has what it needs to require tokens while it runs.
+    pub(crate) fn set_can_check_tokens(&self) {
+        self.can_check_tokens.store(true, Relaxed);
     }
 
     pub fn requires_tokens(&self) -> bool {
@@ -109,50 +148,8 @@ impl Clusters {
         self.clock.time_for_expiry()
     }
 
-    /// Refuses all requests if this cluster's tokens and names can no longer be trusted.
-    pub fn may_serve(&self, account: &Account) -> Result<(), ServiceError> {
-        if account.standing == Standing::Removed {
-            return Err(unavailable(
-                "this cluster was removed from its account, or replaced by another",
-            ));
-        }
-        if account.is_member() && self.sync_age(account) > self.options.home_grace {
-            return Err(unavailable(
-                "this cluster has been out of contact with the account's home for longer than home-grace",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Ends a session without a token when this cluster stops serving such requests. `None` outside an account.
-    pub(crate) fn guest_signal(&self) -> Option<EndSignal> {
-        self.account().ok()?.map(|_| self.guests.lock().clone())
-    }
-
-    async fn end_guest_sessions(&self) {
-        let (mut changes, mut before) = (self.meta.account_changed(), None);
-        loop {
-            let account = self.account().ok().flatten();
-            let refusal = account.as_ref().and_then(|it| {
-                self.may_serve(it)
-                    .err()
-                    .or(it.roster.requires_tokens.then(turned_on))
-            });
-            // Only at a change, because the owner of the data directory is still served.
-            if let Some(why) = refusal.clone().filter(|_| refusal != before) {
-                std::mem::take(&mut *self.guests.lock()).end(why);
-            }
-            before = refusal;
-            tokio::select! {
-                biased;
-                _ = changes.changed() => {}
-                () = tokio::time::sleep(Duration::from_secs(1)), if account.is_some() => {}
-            }
-        }
-    }
-
-    fn sync_age(&self, account: &Account) -> Duration {
-        Duration::from_millis(self.now_ms().saturating_sub(account.synced_at_ms))
+    fn since(&self, at_ms: u64) -> Duration {
+        Duration::from_millis(self.now_ms().saturating_sub(at_ms))
     }
 
     pub fn owns(&self, basin: &BasinName) -> Result<bool, ServiceError> {
@@ -191,11 +188,8 @@ impl Clusters {
 
     /// Authenticates a request from another cluster.
     pub(crate) async fn sender(&self, headers: &HeaderMap) -> Result<Sender, PeerError> {
-        let credential = headers
-            .get(CREDENTIAL)
-            .and_then(|it| Credential::parse(it.to_str().ok()?));
-        let credential =
-            credential.ok_or_else(|| PeerError::Rejected(format!("invalid {CREDENTIAL} header")))?;
+        let credential = Credential::of(headers)
+            .ok_or_else(|| PeerError::Rejected(format!("invalid {CREDENTIAL} header")))?;
         match self.known_sender(credential) {
             Err(PeerError::Rejected(_)) => {
                 let caught_up = self.catch_up().await;
@@ -204,6 +198,21 @@ impl Clusters {
             }
             found => found,
         }
+    }
+
+    /// Whether this node knows the request's sender as a cluster of its account, without asking anybody.
+    pub fn is_from_cluster(&self, headers: &HeaderMap) -> bool {
+        Credential::of(headers).is_some_and(|it| self.known_sender(it).is_ok_and(|sender| !sender.is_invited))
+    }
+
+    /// Whether a cluster can still join with it. It ends with the token that asked for it.
+    pub(crate) fn is_open(&self, invitation: &Invitation) -> bool {
+        let now_ms = self.now_ms();
+        invitation.expires_at_ms > now_ms
+            && invitation.issuer.as_ref().is_none_or(|issuer| {
+                let token = self.meta.state().at_once(|view| view.access_token(&issuer.id));
+                matches!(token, Ok(Some(token)) if token.as_issuer() == *issuer && !token.is_over(now_ms))
+            })
     }
 
     fn known_sender(&self, credential: Credential) -> Result<Sender, PeerError> {
@@ -224,10 +233,10 @@ impl Clusters {
         let invited = roster
             .invitations
             .iter()
-            .find(|it| it.secret_hash == secret_hash && it.expires_at_ms > self.now_ms());
+            .find(|it| it.secret_hash == secret_hash && self.is_open(it));
         let location = joined.or(invited.map(|it| &it.location)).cloned();
         let location = location.ok_or_else(|| {
-            PeerError::Rejected("the caller is unknown, or its join code is used or expired".into())
+            PeerError::Rejected("the caller is unknown, or its join code is used or expired, or the token that asked for it was revoked".into())
         })?;
         Ok(Sender {
             location,
@@ -236,30 +245,58 @@ impl Clusters {
         })
     }
 
-    pub fn pool(&self, url: &str) -> Arc<Pool> {
+    pub fn pool(&self, peer: &Peer) -> Arc<Pool> {
+        let pool = self.pool_at(&peer.url);
+        pool.probe.expects_mark.store(peer.marks_responses, Relaxed);
+        pool
+    }
+
+    fn pool_at(&self, url: &str) -> Arc<Pool> {
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(url) {
             return pool.clone();
         }
-        let account = self.account().ok().flatten();
-        let clusters = account.as_ref().map_or(&[][..], |it| &it.roster.clusters);
-        pools.retain(|url, _| clusters.iter().any(|it| it.url == *url));
-        let budget = Budget::new(
-            "forwarded requests",
-            self.memory.requests / clusters.len().max(2),
-            Duration::ZERO,
-        );
-        // One client's share of the memory for responses holds over a hundred full windows.
-        let window = (self.memory.responses / 256).clamp(64 << 10, 1 << 20) as u32;
-        let pool = Arc::new(Pool::new(
-            url.to_owned(),
-            self.env.clone(),
-            self.options.ca.clone(),
-            window,
-            budget,
-        ));
+        let clusters = self
+            .account()
+            .ok()
+            .flatten()
+            .map_or(0, |it| it.roster.clusters.len());
+        // A slow cluster must leave memory for the requests to the others.
+        let share = self.memory.requests.max(self.memory.open.unwrap_or(0)) / clusters.max(2);
+        let dialer = Dialer {
+            url: url.to_owned(),
+            env: self.env.clone(),
+            ca: self.options.ca.clone(),
+            // One client's share of the memory for responses holds over a hundred full windows.
+            window: (self.memory.responses / 256).clamp(64 << 10, 1 << 20) as u32,
+            is_silent: AtomicBool::new(false),
+        };
+        let budget = Budget::new("forwarded requests", share, Duration::ZERO);
+        let pool = Arc::new(Pool::new(dialer, self.connections.clone(), budget));
         pools.insert(url.to_owned(), pool.clone());
         pool
+    }
+
+    /// Closes the connections to URLs that the account no longer has, once their requests have ended.
+    async fn drop_unused_pools(&self) {
+        let mut changes = self.meta.account_changed();
+        while changes.changed().await.is_ok() {
+            let account = self.account().ok().flatten();
+            let clusters = account.as_ref().map_or(&[][..], |it| &it.roster.clusters);
+            self.pools
+                .lock()
+                .retain(|url, _| clusters.iter().any(|it| it.url == *url));
+        }
+    }
+
+    /// Counts the response to a request that is forwarded through `pool`.
+    pub fn response_buffer(&self, pool: &Pool, memory: &Memory, client: Client) -> Arc<ResponseBuffer> {
+        ResponseBuffer::new(
+            self.buffers.clone(),
+            memory.responses.of(client),
+            client,
+            pool.failures.clone(),
+        )
     }
 }
 

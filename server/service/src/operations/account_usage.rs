@@ -10,6 +10,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 
 use crate::clusters::{PeerCall, storage};
+use crate::context::RequestContext;
 use crate::operations::Frontend;
 use crate::operations::usage::{AccountSet, Asked, BasinSet};
 
@@ -17,6 +18,7 @@ impl Frontend {
     /// Fails if a cluster does not answer, since a partial sum would look complete.
     pub async fn account_usage(
         &self,
+        ctx: &RequestContext,
         set: AccountSet,
         asked: Asked,
         basins: &Names,
@@ -28,6 +30,7 @@ impl Frontend {
             asked,
             basins: basins.clone(),
             totals,
+            authority: Some(ctx.authority()),
         })
         .await?;
         self.usage.account_did(Counter::AccountMetrics);
@@ -37,6 +40,7 @@ impl Frontend {
     /// Covers all basins that had the name in the period, wherever they were.
     pub async fn basin_usage(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         set: BasinSet,
         asked: Asked,
@@ -52,6 +56,7 @@ impl Frontend {
                 basin: basin.clone(),
                 set,
                 asked,
+                authority: Some(ctx.authority()),
             })
             .await?;
         }

@@ -103,24 +103,21 @@ impl Frontend {
         self.provision_basin(ctx, name, request, CreateMode::Ensure).await
     }
 
-    /// Creates the basin with the default configuration, or leaves an existing one unchanged.
+    /// Creates the basin, or leaves an existing one unchanged.
     pub async fn ensure_basin_exists(
         &self,
         ctx: &RequestContext,
         name: BasinName,
-        location: Option<LocationName>,
+        request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
-        let request = CreateBasin {
-            location: location.clone(),
-            ..CreateBasin::default()
-        };
+        let (location, in_this_cluster) = (request.location.clone(), request.in_this_cluster);
         match self.create_basin(ctx, name.clone(), request).await {
             Err(error) if error.code() == Some(ErrorCode::ResourceAlreadyExists) => {}
             created => return created,
         }
         self.metadata.linearize().await?;
         let item = match self.clusters.account()? {
-            Some(_) if !ctx.is_internal() => {
+            Some(_) if !in_this_cluster => {
                 let entry = self.accounts.listed_entry(&name).await?;
                 listed_info(&name, &entry).expect("it is not a reservation")
             }
@@ -161,7 +158,14 @@ impl Frontend {
         };
         let reply = match self.clusters.account()? {
             Some(account) => {
-                Box::pin(self.accounts.provision(ctx, &account, create, request.location)).await?
+                Box::pin(self.accounts.provision(
+                    ctx,
+                    &account,
+                    create,
+                    request.location,
+                    request.in_this_cluster,
+                ))
+                .await?
             }
             None => self.provision_here(ctx, create, request.location).await?,
         };

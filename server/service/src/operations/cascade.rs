@@ -30,12 +30,12 @@ impl Frontend {
         }
         // The caller may be among the revoked, and could not repeat an interrupted cascade.
         ctx.revocation.must_finish();
-        let mut revoked = 0;
+        let (mut revoked, by) = (0, self.metadata.revoker(ctx).await?);
         for top in self.tops(&id, |token| ctx.caller.sees(token).is_some()).await? {
             loop {
                 let command = RevokeTokenTree {
                     top: top.clone(),
-                    by: None,
+                    by: by.clone(),
                 };
                 let step = match self.metadata.propose(ctx, command, Subject::revoked).await {
                     Ok(step) => step,

@@ -143,6 +143,7 @@ impl Frontend {
                 limits: parts.limits.clone(),
                 lifecycle: parts.lifecycle.clone(),
                 location: parts.location.clone(),
+                passed_on: Default::default(),
             },
             metadata,
             deadline_locks: Default::default(),

@@ -136,7 +136,7 @@ impl Frontend {
         let command = RevokeToken {
             id,
             secret_hash,
-            by: None,
+            by: self.metadata.revoker(ctx).await?,
         };
         let revoked = self.metadata.propose(ctx, command, noted).await;
         revoked.map_err(|error| change_error(&error))?;

@@ -49,6 +49,9 @@ pub struct CreateBasin {
     pub location: Option<LocationName>,
     /// Makes the request repeatable: the same token and configuration again answers the first outcome.
     pub request_token: Option<RequestToken>,
+    /// The basin is one that this cluster needs for itself, whatever the default location. It can be set while the node
+    /// starts, when the account's home cannot call it.
+    pub in_this_cluster: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

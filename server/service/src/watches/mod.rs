@@ -200,34 +200,26 @@ impl<'a> Watches<'a> {
             next_start_after: None,
         };
         self.frontend.usage.basin_did(basin, Counter::ListStreams);
-        let WatchSpec { prefix, strip_prefix } = &watch.spec;
-        let [asked, after] =
-            [request.prefix, request.start_after].map(|text| format!("{strip_prefix}{text}"));
-        if !asked.starts_with(prefix) && !prefix.starts_with(&asked) {
+        let Some((prefix, after)) = listed_range(&watch.spec, &request) else {
             return Ok(response);
-        }
+        };
         let limited = limited.and_then(|it| Some((it, it.read_rate()?)));
         let affordable = limited.map_or(usize::MAX, |(_, rate)| rate as usize / LISTED_BYTES + 1);
         let page = self.frontend.meta.state().list_stream_records(
             record.basin,
-            prefix.max(&asked),
+            &prefix,
             &after,
             page_limit(request.limit).min(affordable),
         );
         let mut page = page.map_err(|error| read_error(&error.into()))?;
         if let Some((limited, rate)) = limited {
-            // A page takes at most a second's worth and one stream, so that the next page need not wait long.
-            let (mut bytes, found) = (0, page.items.len());
-            page.items.retain(|it| {
-                let fits = bytes as u64 <= rate;
-                bytes += usize::from(fits) * (LISTED_BYTES + it.name.len());
-                fits
-            });
-            page.has_more |= page.items.len() < found;
+            let (count, bytes) = affordable_names(page.items.iter().map(|it| it.name.len()), rate);
+            page.has_more |= count < page.items.len();
+            page.items.truncate(count);
             limited.has_read(bytes);
         }
         let last = page.items.last().filter(|_| page.has_more);
-        response.next_start_after = last.map(|last| last.name[strip_prefix.len()..].to_owned());
+        response.next_start_after = last.map(|last| last.name[watch.spec.strip_prefix.len()..].to_owned());
         let deadline = Instant::now() + OWNERS_TIMEOUT;
         let mut events = stream::iter(page.items)
             .map(|record| self.current_event(record, deadline))
@@ -264,5 +256,64 @@ impl<'a> Watches<'a> {
             ));
         }
         Ok(event)
+    }
+}
+
+/// The prefix of the whole names that a list asks for, and the name after which it starts. `None` if the watch has none.
+fn listed_range(watch: &WatchSpec, request: &ListRequest) -> Option<(String, String)> {
+    let WatchSpec { prefix, strip_prefix } = watch;
+    let [asked, after] = [&request.prefix, &request.start_after].map(|text| format!("{strip_prefix}{text}"));
+    (asked.starts_with(prefix) || prefix.starts_with(&asked)).then(|| (asked.max(prefix.clone()), after))
+}
+
+/// How many names of these lengths a page has, and their cost. It takes at most a second's worth and one stream, so that
+/// the next page need not wait long.
+fn affordable_names(lengths: impl Iterator<Item = usize>, rate: u64) -> (usize, usize) {
+    let (mut count, mut bytes) = (0, 0);
+    for length in lengths {
+        if bytes as u64 > rate {
+            break;
+        }
+        (count, bytes) = (count + 1, bytes + LISTED_BYTES + length);
+    }
+    (count, bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_stays_within_the_prefix_of_its_watch() {
+        let watch = WatchSpec {
+            prefix: "tenant/chat/".into(),
+            strip_prefix: "tenant/".into(),
+        };
+        for (asked, listed) in [
+            ("", Some("tenant/chat/")),
+            ("ch", Some("tenant/chat/")),
+            ("chat/a", Some("tenant/chat/a")),
+            ("d", None),
+        ] {
+            let request = ListRequest {
+                prefix: asked.into(),
+                start_after: "x".into(),
+                ..ListRequest::default()
+            };
+            assert_eq!(
+                listed_range(&watch, &request),
+                listed.map(|it| (it.to_owned(), "tenant/x".to_owned()))
+            );
+        }
+    }
+
+    #[test]
+    fn a_page_costs_a_seconds_worth_and_one_stream() {
+        for (rate, count) in [(0, 1), (199, 1), (200, 2), (10_000, 3)] {
+            assert_eq!(
+                affordable_names([200 - LISTED_BYTES; 3].into_iter(), rate),
+                (count, count * 200)
+            );
+        }
     }
 }

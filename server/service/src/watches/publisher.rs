@@ -3,7 +3,7 @@
 //! Each watch has at most one job for each path, so one that cannot be written does not hold up the others. Those that
 //! have waited longest go first. Two nodes may both act as leader for a moment, which only repeats events.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use millrace_metadata::record::tenant::Shares;
 use millrace_metadata::record::watch::Outbox;
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::runner::TaskHealth;
 use tokio::time::{Instant, sleep_until};
 
 use super::encode::encode;
@@ -35,6 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Between attempts to write into a watch at its storage limit.
 const FULL_PAUSE: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// So long counts as one round for the health of background tasks. A job that keeps failing fails in each.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(60);
 const OUTBOXES_PER_ROUND: usize = 1024;
 /// An entry forgets pages up to this size in all, which bounds the rows that it removes.
 const FORGOTTEN_BYTES_MAX: usize = 1 << 20;
@@ -64,6 +67,8 @@ pub struct Publisher {
     /// From then on, an outbox that this scan has passed may be able to start a job.
     scan_at: Option<Instant>,
     log_at: Instant,
+    /// The watches whose jobs have failed since the last report of health, and the latest error.
+    failed: (BTreeSet<StreamId>, Option<ServiceError>),
 }
 
 impl Publisher {
@@ -85,17 +90,19 @@ impl Publisher {
             cursor: None,
             scan_at: Some(Instant::now()),
             log_at: Instant::now(),
+            failed: Default::default(),
         }
     }
 
-    /// Runs until it is dropped. It has no timer while there is nothing to write.
-    pub async fn run(mut self) {
+    /// Runs until it is dropped.
+    pub async fn run(mut self, health: TaskHealth) {
         let prompt = self.frontend.channels.prompt_events().clone();
         let (mut outboxes, mut leadership) = (
             self.frontend.meta.outboxes_changed(),
             self.frontend.meta.leadership(),
         );
         let mut round_at = Instant::now();
+        let mut report = std::pin::pin!(sleep_until(round_at));
         loop {
             let scan_at = self.cursor.map(|_| round_at).or(self.scan_at);
             let scan_at = scan_at.filter(|_| leadership.borrow().leads);
@@ -106,6 +113,11 @@ impl Publisher {
             };
             tokio::select! {
                 biased;
+                () = &mut report => {
+                    let (watches, error) = std::mem::take(&mut self.failed);
+                    health.record(watches.len(), error);
+                    report.as_mut().reset(Instant::now() + HEALTH_INTERVAL);
+                }
                 () = sleep_until(work_at.map_or(round_at, |at| at.max(round_at))), if work_at.is_some() => {
                     let now = Instant::now();
                     self.schedule.prune(now);
@@ -290,6 +302,7 @@ impl Publisher {
         for mut ticket in tickets {
             if result.is_err() {
                 ticket.pause = ticket.pause.max(RETRY_PAUSE);
+                self.failed.0.insert(ticket.watch);
             }
             self.schedule.finish(&ticket, now);
             if ticket.path == Path::Outbox {
@@ -306,6 +319,7 @@ impl Publisher {
     }
 
     fn log(&mut self, error: &ServiceError) {
+        self.failed.1 = Some(error.clone());
         if Instant::now() >= self.log_at && !self.frontend.draining() {
             self.log_at = Instant::now() + LOG_INTERVAL;
             tracing::warn!(%error, "failed to write the events of a watch; they will be late");

@@ -161,6 +161,13 @@ fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String>
             "the original cluster ran with `{setting}`, and the new one does not; set it before the start"
         ));
     }
+    if restored.is_detached {
+        warnings.push(
+            "the new cluster is detached from its account, and serves only its own basins, with the tokens in the \
+             backup. To replace a member, stop the original and join again; to replace the home, promote a member"
+                .into(),
+        );
+    }
     match &config.backup {
         None => warnings.push("the new cluster takes no scheduled backups; set backup to a new directory or prefix".into()),
         Some(schedule) if redacted(&schedule.url) == from => warnings.push(

@@ -1,6 +1,7 @@
 //! `millrace token`: issues, lists and revokes tokens through a node's HTTP API.
 
 pub mod args;
+mod pending;
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use millrace_api::json::{
     self, AccessTokenInfo, IssueAccessTokenRequest, IssueAccessTokenResponse, ListAccessTokensResponse,
     RevokeAccessTokensResponse, Rfc3339,
 };
+use millrace_api::printable;
 use millrace_server_base::env::Env;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -98,6 +100,8 @@ async fn revoke(api: &Api, path: &str) -> anyhow::Result<Bytes> {
         output::note(
             "millrace: warning: revoked only in this cluster until the account's home is reachable; repeat the command on the other clusters\n",
         );
+    } else if let Some(warning) = pending::warning(api).await {
+        output::note(&format!("millrace: warning: {}\n", printable::line(&warning)));
     }
     Ok(answer)
 }

@@ -18,9 +18,9 @@ impl Audited {
         // Calls at the socket in the data directory come through the listener of the API.
         let local = RequestContext::of(request.extensions()).address();
         let by = Actor {
-            token: None,
             address: remote.map(|remote| remote.address).or(local),
             certificate: remote.and_then(|remote| remote.certificate).map(fingerprint),
+            ..Actor::default()
         };
         Self { audit, by }
     }

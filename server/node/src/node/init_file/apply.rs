@@ -253,6 +253,7 @@ async fn ensure_basin(
     let (ctx, has_config) = (RequestContext::internal(), config.is_some());
     let request = CreateBasin {
         config: config.unwrap_or_default(),
+        in_this_cluster: true,
         ..CreateBasin::default()
     };
     if is_missing_from_account(frontend, basin) {
@@ -268,7 +269,7 @@ async fn ensure_basin(
     let done = if has_config {
         frontend.ensure_basin(ctx, basin.clone(), request).await
     } else {
-        frontend.ensure_basin_exists(ctx, basin.clone(), None).await
+        frontend.ensure_basin_exists(ctx, basin.clone(), request).await
     };
     done.map(|it| Some(it.outcome))
 }

@@ -22,8 +22,7 @@ use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong, Reason};
 use millrace_relay::rare;
 use millrace_server_base::memory::{Account, extra_head_bytes};
-use millrace_server_service::access::User;
-use millrace_server_service::clusters::{CREDENTIAL, PEER_PATH};
+use millrace_server_service::clusters::CREDENTIAL;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, timeout};
 
@@ -156,9 +155,8 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                 Poll::Ready(Some((request, mut respond))) => {
                     let weight =
                         || 1 + extra_head_bytes(request.uri(), request.headers()) / HEAD_BYTES_PER_STREAM;
-                    // Another cluster's own calls must not compete with the requests that it forwards.
-                    let streams = streams
-                        .filter(|_| request.uri().path() != PEER_PATH || peer.client.get() != User::Cluster);
+                    // Another cluster sends the requests of many clients, which count by their tokens.
+                    let streams = streams.filter(|_| !routes.is_from_cluster(request.headers()));
                     let Ok(counted) = streams.map(|streams| streams.lease_now(weight())).transpose() else {
                         if request.headers().contains_key(CREDENTIAL) {
                             // It fails only if the client has reset the stream.

@@ -13,7 +13,9 @@ use h2::{Reason, SendStream};
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body::Body as _;
 use millrace_server_base::memory::Lease;
+use millrace_server_service::clusters::{ANSWER, ResponseBuffer};
 use millrace_server_service::traffic::{Code, Exchange};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::backlog::{Backlog, Outgoing};
 use crate::listener::joined::Joined;
@@ -74,6 +76,11 @@ fn send_head(
     // Handlers set it for HTTP/1.1. HTTP/2 forbids it.
     head.headers.remove(header::CONNECTION);
     head.headers.insert(header::DATE, date());
+    head.headers.insert(ANSWER.0, ANSWER.1);
+    let cut = head
+        .extensions
+        .get::<Arc<ResponseBuffer>>()
+        .map(|it| Box::pin(it.cut()));
     let is_empty = body.is_end_stream();
     if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
         head.headers
@@ -92,6 +99,7 @@ fn send_head(
         waiting: None,
         backlog: Backlog::default(),
         is_handed_over: false,
+        cut,
     }))
 }
 
@@ -108,6 +116,8 @@ struct Sending {
     backlog: Backlog,
     /// h2 has the whole response.
     is_handed_over: bool,
+    /// Set for a forwarded response.
+    cut: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 impl Sending {
@@ -126,7 +136,13 @@ impl Sending {
         if self.is_handed_over && self.backlog.poll_empty(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        ready!(self.backlog.poll_stalled(cx, &peer.congestion));
+        if self
+            .cut
+            .as_mut()
+            .is_none_or(|cut| cut.as_mut().poll(cx).is_pending())
+        {
+            ready!(self.backlog.poll_stalled(cx, &peer.congestion));
+        }
         peer.log_cut("reset an HTTP/2 stream: the client stopped reading its response");
         busy.exchange().failed(Code::HANGUP);
         self.stream.send_reset(if_stalled);

@@ -247,7 +247,7 @@ impl Creation<'_> {
             // Nothing of an unfinished fork is ever visible, so this is a refusal.
             let prefix = tokio::select! {
                 biased;
-                why = ctx.caller.ending() => return Err(why.into()),
+                why = ctx.ending() => return Err(why.into()),
                 prefix = self.copy(fork, source, &ctx, &mut claim) => prefix?,
             };
             let tail = prefix.tail + own.as_ref().map_or(0, |batch| batch.len() as u64);

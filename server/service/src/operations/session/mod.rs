@@ -224,7 +224,7 @@ impl AppendSession {
         tokio::select! {
             allowed = limited.append(batch, self.shared.admission.timeout) => allowed,
             () = self.shared.frontend.drained() => Err(ServiceError::draining()),
-            why = self.shared.ctx.caller.ending() => Err(why),
+            why = self.shared.ctx.ending() => Err(why),
         }
     }
 
