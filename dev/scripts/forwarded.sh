@@ -10,7 +10,7 @@
 #
 #   MILLRACE_FORWARDED_SUBJECT=owner   stop and measure the owner instead of the forwarder; not for cuts
 #   MILLRACE_FORWARDED_PROXY=haproxy   put HAProxy between them
-#   MILLRACE_FORWARDED_OWNER, MILLRACE_FORWARDED_FORWARDER   another program for one side; not for api and stops
+#   MILLRACE_FORWARDED_OWNER, MILLRACE_FORWARDED_FORWARDER   an earlier release for one side; not for api and stops
 #
 # A run in which nothing was forwarded fails.
 set -euo pipefail
@@ -40,7 +40,10 @@ in_process() {
 
 # Runs the command, in which $work/millrace is the stand-in. Some tests give their nodes no environment.
 with_stand_in() {
+  MILLRACE_BIN=$(realpath "$MILLRACE_BIN")
   export MILLRACE_FORWARDED_OWNER=${MILLRACE_FORWARDED_OWNER:-$MILLRACE_BIN} MILLRACE_FORWARDED_PROOF=$work/proof
+  # A member cannot join a home of a later cluster version.
+  export MILLRACE_FORWARDED_CREATOR=${MILLRACE_FORWARDED_FORWARDER:-}
   export MILLRACE_FORWARDED_FORWARDER=${MILLRACE_FORWARDED_FORWARDER:-$MILLRACE_BIN}
   printf '#!/bin/bash\n%s\nexec %q %q "$@"\n' "$(declare -p "${!MILLRACE_FORWARDED_@}")" \
     "$(python3 -c 'import sys; print(sys.executable)')" "$PWD/dev/scripts/forwarded" > "$work/millrace"
@@ -49,10 +52,19 @@ with_stand_in() {
   [ -e "$work/proof" ] || die "nothing was forwarded"
 }
 
+# The files stay after a failure. The stand-in's second node writes to them until the run has ended, and holds a lock.
+hostile() {
+  local files
+  files=$(mktemp -d "${TMPDIR:-/tmp}/millrace-hostile.XXXXXX")
+  with_stand_in "$MILLRACE_JEPSEN" hostile --millrace "$work/millrace" --nodes 1 --dir "$files" --keep "$@"
+  find "$files" -ignore_readdir_race -path '*.forwarder/lock' -exec flock {} true ';'
+  rm -rf "$files"
+}
+
 case ${1:-} in
   api) in_process "${2:-::}" "${@:3}" ;;
   stops) in_process rules::stopping rules::restart grpc::drain ;;
-  hostile) with_stand_in "$MILLRACE_JEPSEN" hostile --millrace "$work/millrace" --nodes 1 "${@:2}" ;;
+  hostile) hostile "${@:2}" ;;
   cuts) with_stand_in dev/scripts/clients.sh "$work/millrace" durable --project clients cuts.test proxy.test "${@:2}" ;;
   *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
 esac

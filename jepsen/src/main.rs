@@ -262,6 +262,9 @@ struct Hostile {
     /// Directory for data and logs, which is kept after a finding [default: a new temporary one]
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// Keep the directory also without a finding
+    #[arg(long)]
+    keep: bool,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -616,7 +619,10 @@ impl Hostile {
         if !good {
             return Ok(BROKEN);
         }
-        std::fs::remove_dir_all(&run.dir).with_context(|| format!("cannot remove {}", run.dir.display()))?;
+        if !self.keep {
+            std::fs::remove_dir_all(&run.dir)
+                .with_context(|| format!("cannot remove {}", run.dir.display()))?;
+        }
         Ok(GOOD)
     }
 }
