@@ -44,7 +44,7 @@ verify: ## Run every check, with a time for each part; ARGS selects parts, and A
 $(PARTS):
 	@dev/scripts/parts.sh $@ $(ARGS)
 
-night: checks-build ## Run new simulator seeds and live faults for HOURS=8, and save the failures
+night: checks-build ## Run new simulator seeds, live faults and forwarded suites for HOURS=8, and save the failures
 	@dev/scripts/night.sh $(HOURS)
 
 fix: deps ## Format the Rust code and apply clippy's automatic fixes

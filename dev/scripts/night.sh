@@ -9,6 +9,8 @@
 #   faults          how often each live fault was injected, by turn
 #   sim-N.log       what the runs of such a turn have printed
 #   live-N/         logs, histories and data of such a turn
+#   forwarded-N.log the output of a failed combination of forwarded.sh. Those that `make locations` leaves out run once,
+#                   after the first turn
 #
 # Live clusters alternate between a directory and an S3 server, with and without Express, because some faults need each.
 # To repeat a failure on S3, start a server with s3-server.sh. Faults that no passing turn could inject are listed.
@@ -26,6 +28,14 @@ seeds=200
 minutes_max=10
 # Streams move while everything else happens, and nodes flush within a round.
 live=(--moves -- --flush-interval 500ms --flush-bytes 1MiB --reader-grace 500ms --housekeeping-interval 1s)
+# An earlier release gets only the cuts: it fails beside misbehaving clients.
+# shellcheck disable=SC2016 # each line is run by a shell of its own
+forwarded=(
+  'MILLRACE_FORWARDED_PROXY=haproxy dev/scripts/forwarded.sh '{api,cuts,hostile}
+  'MILLRACE_FORWARDED_SUBJECT=owner dev/scripts/forwarded.sh '{stops,hostile}
+  'MILLRACE_FORWARDED_SUBJECT=owner MILLRACE_FORWARDED_PROXY=haproxy dev/scripts/forwarded.sh stops'
+  'old=$(dev/scripts/release.sh a2e026f) && MILLRACE_FORWARDED_'{OWNER,FORWARDER}'=$old dev/scripts/forwarded.sh cuts'
+)
 
 [ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults
 mkdir -p "$dir"
@@ -46,6 +56,19 @@ tell() {
   local failed
   failed=$(wc -l <"$dir/failed")
   echo "$(date +%H:%M) $runs simulated runs, $rounds turns of live clusters, $failed failures; $dir"
+}
+
+run_forwarded() {
+  local index command
+  for index in "${!forwarded[@]}"; do
+    left || { echo "skipped: ${forwarded[index]}"; continue; }
+    command="export MILLRACE_BIN=${dir@Q}/millrace MILLRACE_JEPSEN=${dir@Q}/millrace-jepsen; ${forwarded[index]}"
+    if bash -c "$command" >"$dir/forwarded-$index.log" 2>&1; then
+      rm "$dir/forwarded-$index.log"
+    elif [ -z "$interrupted" ]; then
+      echo "($command)" >>"$dir/failed"
+    fi
+  done
 }
 
 for ((turn = 1; ; turn++)); do
@@ -76,6 +99,7 @@ for ((turn = 1; ; turn++)); do
   fi
   s3_end
   rounds=$((rounds + 1))
+  [ "$turn" -gt 1 ] || run_forwarded
   tell
 done
 tell

@@ -250,14 +250,24 @@ part_watch-kills() { ## Two workers follow a watch of 100,000 streams while they
   dev/scripts/clients.sh "$MILLRACE_BIN" watch-kills ${ROUNDS:+--kills "$ROUNDS"} "$@"
 }
 
-part_locations() { ## Two clusters of one account: forwarded SDK and conformance tests, kills, a cut link, and joining old data; arguments go to Vitest
-  local status=0 earlier
+part_locations() { ## Two clusters of one account: other suites through a forwarder, kills, a cut link, upgrades, and joining old data; arguments go to Vitest
+  local status=0 earlier old_account
   need_namespace
   dev/scripts/deps.sh netns faults
   use_server
   earlier=$(dev/scripts/release.sh 6a192bc)
-  [ $# -gt 0 ] || dev/scripts/clients.sh "$MILLRACE_BIN" forwarded || status=1
-  ROUNDS=${ROUNDS:-1} EARLIER_BIN=$earlier dev/scripts/clients.sh "$MILLRACE_BIN" durable --mode locations "$@" || status=1
+  old_account=$(dev/scripts/release.sh a2e026f)
+  ROUNDS=${ROUNDS:-1} EARLIER_BIN=$earlier OLD_ACCOUNT_BIN=$old_account \
+    dev/scripts/clients.sh "$MILLRACE_BIN" durable --mode locations "$@" || status=1
+  [ $# -eq 0 ] || return $status
+  dev/scripts/clients.sh "$MILLRACE_BIN" forwarded || status=1
+  MILLRACE_BIN=$MILLRACE_BIN dev/scripts/forwarded.sh cuts || status=1
+  if [ -n "${PROGRAM:-}" ]; then
+    echo "skipped: the API tests and misbehaving clients through a forwarder, because nothing is built with PROGRAM"
+  else
+    dev/scripts/forwarded.sh api || status=1
+    MILLRACE_JEPSEN=$jepsen dev/scripts/forwarded.sh hostile || status=1
+  fi
   return $status
 }
 

@@ -1,8 +1,11 @@
 // Clusters that reach each other through their balancers. Clients connect to `origin`, which is one node.
 
-import { inject } from "vitest";
+import { expect, inject } from "vitest";
 import { Api } from "../../../browser/support/api.js";
 import { run, startCell } from "../support.js";
+
+const pem = process.env.NODE_EXTRA_CA_CERTS;
+export const TLS = [`--tls-cert=${pem}`, `--tls-key=${pem.replace(/pem$/, "key")}`, `--location-ca=${pem}`];
 
 export async function startLocation(name, args = [], auth = false) {
   const { cell, origin } = await startCell(inject("shape"), [`--location=${name}`, ...args], auth);
@@ -38,6 +41,15 @@ export async function join(home, member) {
 export async function basinsByLocation({ api }) {
   const { locations } = await api.request("GET", "/v1/account");
   return Object.fromEntries(locations.map(({ name, basins }) => [name, basins]));
+}
+
+/** Gives each location a `basin`. */
+export async function createBasins(home, member) {
+  for (const location of [home, member]) {
+    location.basin = `basin-in-${location.name}`;
+    await home.api.request("PUT", `/v1/basins/${location.basin}`, { body: { location: location.name } });
+  }
+  expect(await basinsByLocation(home)).toEqual({ [home.name]: [home.basin], [member.name]: [member.basin] });
 }
 
 /** The number of requests that the clients' node has forwarded since its start. */

@@ -4,6 +4,9 @@ import { once } from "node:events";
 import { connect } from "node:http2";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import { expect, onTestFinished, vi } from "vitest";
+import { uniqueName } from "../../../browser/support/api.js";
+import { readAll } from "./account.js";
 
 /** The codes that guarantee this for an append (docs/reference/errors.md). */
 const NOT_APPLIED = ["hot_server", "server_draining", "unavailable"];
@@ -59,7 +62,7 @@ async function* messages(request) {
 }
 
 /** Uses a stream in the basin of location `owner`, through location `via`. */
-export class Client {
+class Client {
   /** Pairs of a sequence number and a body, which were acknowledged or read. */
   confirmed = [];
   /** The code and message of each failure, and the bodies that it left unacknowledged. */
@@ -137,6 +140,49 @@ export class Client {
       for (const record of field(batch, 1)) this.confirmed.push([this.confirmed.length, String(field(record, 4)[0])]);
     }
   }
+}
+
+/** Waits until `count` has grown by `more` for each of the clients. */
+async function grows(some, more, count) {
+  const goals = some.map((client) => count(client) + more);
+  const stalled = () => some.filter((client, index) => count(client) < goals[index]);
+  const check = () => expect(stalled().map(({ name, failures }) => [name, failures.at(-1)])).toEqual([]);
+  await vi.waitFor(check, { timeout: 120_000 });
+}
+export const served = (some) => grows(some, 40, ({ confirmed }) => confirmed.length);
+export const refused = (some, code = "hot_server") =>
+  grows(some, 1, ({ failures }) => failures.filter((failure) => failure.code === code).length);
+
+const stop = (clients) => Promise.all(clients.map((client) => client.stop()));
+
+/** Starts each kind of client through each location, on a new stream in each one's basin. */
+export async function startLoad(locations) {
+  const stream = uniqueName("load");
+  const all = { prefix: "" };
+  for (const { api, basin } of locations) await api.createStream(basin, stream);
+  const { token } = await locations[0].api.issueToken({ basins: all, streams: all, ops: ["append", "read"] });
+  const clients = ["unary", "session", "follower"].flatMap((kind) =>
+    locations.flatMap((via) => locations.map((owner) => new Client(kind, via, owner, stream, token))),
+  );
+  onTestFinished(() => stop(clients));
+  await served(clients);
+  return clients;
+}
+
+/** Stops the clients, checks every record, and prints the outcomes of the appends. */
+export async function checkLoad(name, locations, clients) {
+  await stop(clients);
+  for (const owner of locations) {
+    const stored = (await readAll(owner.api, owner.basin, clients[0].stream)).map(({ body }) => body);
+    const own = clients.filter((client) => client.owner === owner);
+    expect([...violations(stored, own)]).toEqual([]);
+  }
+  const counts = { acknowledged: 0 };
+  for (const { confirmed, failures } of clients.filter(({ kind }) => kind !== "follower")) {
+    counts.acknowledged += confirmed.length;
+    for (const { code, bodies } of failures) counts[code] = (counts[code] ?? 0) + bodies.length;
+  }
+  process.stderr.write(`${name}: ${JSON.stringify(counts)}\n`);
 }
 
 /** Compares the bodies in a stream with the notes of all its clients. */
