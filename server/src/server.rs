@@ -67,10 +67,11 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
             );
         }
     }
-    let config = serve::resolve(settings, Mode::Server)?;
+    let mut config = serve::resolve(settings, Mode::Server)?;
     if !args.check {
         return serve::run(config, Mode::Server, async { Ok(()) }, |_| ());
     }
+    crate::open_files::fit(&mut config);
     node::check(&config, &serve::surroundings())?;
     for warning in node::warnings(&config) {
         output::note(&format!("millrace: warning: {warning}\n"));

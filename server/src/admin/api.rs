@@ -11,6 +11,7 @@ use millrace_api::printable;
 use millrace_http_client::{CONNECT_TIMEOUT, authorization, client_builder};
 use millrace_server_base::socket;
 use millrace_server_base::text_file;
+use reqwest::header::HeaderMap;
 use reqwest::{Certificate, Client, Method, StatusCode, header};
 use url::Url;
 
@@ -134,6 +135,16 @@ impl Api {
 
     /// Sends a request for `path`, which follows `/v1/` and is percent-encoded. Returns the body of a success.
     pub async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<Bytes> {
+        Ok(self.request_with_headers(method, path, body).await?.1)
+    }
+
+    /// The same with the response's headers, which a cluster port does not pass on.
+    pub async fn request_with_headers(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> anyhow::Result<(Option<HeaderMap>, Bytes)> {
         let outcome = if method == Method::GET {
             ""
         } else {
@@ -147,9 +158,9 @@ impl Api {
                 self.timeout
             );
         };
-        let (status, body) = exchanged?;
+        let (status, headers, body) = exchanged?;
         match (status.is_success(), json::parse::<ErrorBody>(&body)) {
-            (true, _) => Ok(body),
+            (true, _) => Ok((headers, body)),
             (false, Ok(error)) if status == StatusCode::UNAUTHORIZED => bail!(
                 "{}: {} (pass a valid access token with --token or S2_ACCESS_TOKEN)",
                 error.code,
@@ -173,7 +184,7 @@ impl Api {
         path: String,
         body: Vec<u8>,
         outcome: &str,
-    ) -> anyhow::Result<(StatusCode, Bytes)> {
+    ) -> anyhow::Result<(StatusCode, Option<HeaderMap>, Bytes)> {
         let target = &self.target;
         match &self.transport {
             Transport::Http {
@@ -197,7 +208,11 @@ impl Api {
                     };
                     anyhow::Error::new(error).context(why)
                 })?;
-                Ok((response.status(), response.bytes().await.with_context(broken)?))
+                Ok((
+                    response.status(),
+                    Some(response.headers().clone()),
+                    response.bytes().await.with_context(broken)?,
+                ))
             }
             Transport::Cluster(client) => {
                 let request = pb::CallApiRequest {
@@ -207,7 +222,7 @@ impl Api {
                 };
                 match client.call(target, request).await {
                     Ok(pb::CallApiResponse { status, body }) => {
-                        Ok((StatusCode::from_u16(status.try_into()?)?, body))
+                        Ok((StatusCode::from_u16(status.try_into()?)?, None, body))
                     }
                     Err(error) if matches!(error.kind, Failure::Refused | Failure::Unsupported) => {
                         bail!("{target}: {error}")

@@ -95,9 +95,6 @@ pub async fn run(args: CreateArgs) -> Result<()> {
     if let (Some(prefix), Some(path), false) = (&args.watch, StreamPath::of(&args.name), is_new) {
         require_watch(&args, &path, prefix).await?;
     }
-    if let (Some(location), false) = (&args.location, is_new) {
-        require_location(&args, location).await?;
-    }
     let name = described(&args.name);
     let mut text = match (is_new, args.expires_at) {
         (false, _) => format!("{name} already exists"),
@@ -148,7 +145,12 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
                 .because("the server does not support watches and created a plain stream; delete it"))
         }
         Ok(_) => Ok(true),
-        Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => Ok(false),
+        Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => {
+            if let (Some(location), Error::Refused(refusal)) = (&args.location, &error) {
+                require_location(args, location, refusal).await?;
+            }
+            Ok(false)
+        }
         Err(error) if error.is_held_by_forks() => Err(Exit::Conflict.because(Failure::from(error))),
         Err(error) if error.is_being_deleted() => Err(Exit::Conflict.because(format!(
             "{}; by default, the name is free again after about 10 seconds",
@@ -159,24 +161,31 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
 }
 
 /// Fails unless the existing basin is in this location. A script may rely on that to keep data in a region.
-async fn require_location(args: &CreateArgs, location: &LocationName) -> Result<()> {
-    let (basin, endpoint) = (&args.name.basin, args.connection.endpoint().await?);
-    let list = endpoint.account(Method::GET, &format!("basins?prefix={basin}&limit=1"));
-    let page = list
-        .call::<ListBasinsResponse>()
-        .await
-        .map_err(Failure::from)
-        .map_err(|failure| {
-            failure.exit.because(format!(
-                "basin {basin} already exists, but its location could not be checked: {failure}"
-            ))
-        })?;
-    match page
-        .basins
-        .into_iter()
-        .find(|it| it.name == *basin)
-        .and_then(|it| it.location)
-    {
+async fn require_location(args: &CreateArgs, location: &LocationName, refusal: &Refusal) -> Result<()> {
+    let basin = &args.name.basin;
+    let mut found = parse(&refusal.body)
+        .ok()
+        .and_then(|it: Value| Some(it["location"].as_str()?.to_owned()));
+    // Other servers, and a node that has not heard of the basin yet, do not say it.
+    if found.is_none() {
+        let endpoint = args.connection.endpoint().await?;
+        let list = endpoint.account(Method::GET, &format!("basins?prefix={basin}&limit=1"));
+        let page = list
+            .call::<ListBasinsResponse>()
+            .await
+            .map_err(Failure::from)
+            .map_err(|failure| {
+                failure.exit.because(format!(
+                    "basin {basin} already exists, but its location could not be checked: {failure}"
+                ))
+            })?;
+        found = page
+            .basins
+            .into_iter()
+            .find(|it| it.name == *basin)
+            .and_then(|it| it.location);
+    }
+    match found {
         Some(found) if *found == **location => Ok(()),
         Some(found) => Err(Exit::Conflict.because(format!(
             "basin {basin} already exists in location {found:?}, not in {location:?}"

@@ -450,6 +450,14 @@ async fn without_backend(answer: fn(&[u8]) -> Vec<u8>) -> (TestNode, Caller, Arc
 #[tokio::test]
 async fn a_proxys_answer_is_not_taken_for_the_clusters() {
     let (_member, api, _) = without_backend(|stream| frame(1, 5, stream, b"\x08\x03404")).await;
+    api.append(input(&["x"])).await.refused("other");
+    assert!(
+        api.refused_read("seq_num=0")
+            .await
+            .refused("unavailable")
+            .contains("404")
+    );
+    let (_member, api, _) = without_backend(|stream| frame(1, 5, stream, b"\x08\x03502")).await;
     api.refuses(Call::ListLocations, "unavailable").await;
     eventually("appends are refused without being sent", async || {
         let Err(Refusal::Code(code, _)) = api.over(Transport::Grpc).append(input(&["x"])).await else {
@@ -459,6 +467,23 @@ async fn a_proxys_answer_is_not_taken_for_the_clusters() {
         code == "hot_server"
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_session_that_a_proxy_ends_for_its_killed_node_fails() {
+    let (_member, api, _) = without_backend(|stream| {
+        let head = b"\x88\x00\x0fmillrace-answer\x011\x00\x11millrace-end-mark\x011\x00\x0ccontent-type\x09s2s/proto";
+        [frame(1, 4, stream, head), frame(0, 1, stream, &[])].concat()
+    })
+    .await;
+    let mut follower = api.over(Transport::S2sHttp2).follow("count=5").await.unwrap();
+    assert!(
+        follower
+            .failure()
+            .await
+            .refused("unavailable")
+            .contains("ended early")
+    );
 }
 
 #[tokio::test]
@@ -528,8 +553,12 @@ async fn a_node_that_cannot_check_the_accounts_tokens_ends_sessions_from_before_
     api.write(&["x"]).await;
     let mut follower = api.follow("").await.unwrap();
     join(&home, "eu", &member).await;
+    let addr = home.addr;
     drop(home);
-    let _home = located_in(dir.path(), "us");
+    let _home = TestNode::start_in(dir.path(), |it| {
+        require_tokens(it);
+        (it.location, it.http_addr) = (Some("us".into()), Some(addr));
+    });
     assert!(
         follower
             .failure()

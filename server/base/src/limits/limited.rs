@@ -8,7 +8,8 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::limits::BATCH_METERED_BYTES_MAX;
 use millrace_api::name::{BasinName, StreamName};
-use tokio::time::Instant;
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::meter::{Each, Exceeded};
 use super::named::Named;
@@ -167,6 +168,7 @@ impl Limited {
             .await
     }
 
+    /// Those that need no `recheck` wait in turns. If they raced, one of a few sessions could lose until it is refused.
     async fn retry<T>(
         &self,
         patience: Duration,
@@ -174,6 +176,7 @@ impl Limited {
         attempt: impl Fn() -> Result<T, Exceeded>,
     ) -> Result<T, ServiceError> {
         let deadline = Instant::now() + patience;
+        let mut turn: Option<(&Arc<Named>, MutexGuard<'_, ()>)> = None;
         loop {
             let exceeded = match attempt() {
                 Ok(allowed) => return Ok(allowed),
@@ -182,7 +185,22 @@ impl Limited {
             if Instant::now() + exceeded.after > deadline {
                 return Err(self.too_much(exceeded));
             }
-            tokio::time::sleep(exceeded.after.min(recheck)).await;
+            let debts = self
+                .names()
+                .map(|it| (it, it.meter.appends_paid_at().duration_since(Instant::now())));
+            let slowest = debts
+                .max_by_key(|(_, debt)| *debt)
+                .filter(|(_, debt)| !debt.is_zero() && recheck == Duration::MAX);
+            turn = turn.filter(|(held, _)| slowest.is_some_and(|(named, _)| Arc::ptr_eq(named, held)));
+            match slowest {
+                Some((named, _)) if turn.is_none() => {
+                    turn = timeout_at(deadline, named.turn.lock())
+                        .await
+                        .ok()
+                        .map(|guard| (named, guard));
+                }
+                _ => sleep(exceeded.after.min(slowest.map_or(recheck, |(_, debt)| debt))).await,
+            }
         }
     }
 

@@ -107,6 +107,26 @@ async fn a_reload_limits_sessions_that_began_without_limits() {
 }
 
 #[tokio::test]
+async fn sessions_that_wait_for_one_rate_take_turns() {
+    let fixture = Fixture::with("[basins.'*']\nappend-batches = 2").await;
+    tokio::time::pause();
+    let fixture = &fixture;
+    let sessions = (0..6).map(|_| async move {
+        let session = fixture.session(&[]).unwrap();
+        for _ in 0..20 {
+            // Time for all six.
+            session
+                .append(&data(), Duration::from_secs(4))
+                .await
+                .unwrap()
+                .sent()
+                .settle(&Ok(()));
+        }
+    });
+    futures::future::join_all(sessions).await;
+}
+
+#[tokio::test]
 async fn only_appends_that_may_have_been_applied_use_the_rate() {
     let fixture = Fixture::with("[basins.'*']\nappend-batches = 2").await;
     let charge = || fixture.request().append(&data());

@@ -185,6 +185,19 @@ impl Account {
         }
     }
 
+    /// Whether the bytes would fit if the client's own share did not count.
+    pub fn has_room_in_family(&self, bytes: usize) -> bool {
+        let state = self.budget.0.state.lock();
+        let held = state.clients.get(&self.client).map_or(0, |share| share.held);
+        let left = state.free.saturating_sub(bytes);
+        state.free >= bytes && state.of_family(self.client, held) + bytes <= left.saturating_mul(FAMILY_SHARE)
+    }
+
+    /// For a client that loses something for lack of memory, without having been refused a lease.
+    pub fn count_refusal(&self) {
+        self.budget.0.refusals.inc();
+    }
+
     /// A lease for bytes that exist already, and so cannot wait.
     pub fn lease_now(&self, bytes: usize) -> Result<Lease, ServiceError> {
         let mut lease = self.lease();

@@ -51,7 +51,7 @@ interface Backups {
   error: string | null;
 }
 
-/** The response of `GET /v1/account`; see server/service/src/operations/account/types.rs. */
+/** The response of `GET /v1/account`; see server/service/src/account/types.rs. */
 export interface Account {
   location: string;
   problem: string | null;

@@ -3,6 +3,8 @@
 use memchr::memchr;
 
 const S2S_TERMINAL: u8 = 0x80;
+/// An empty message, which is not valid S2S.
+pub(super) const END_MARK: &[u8] = &[0; 3];
 /// So much of a line says what kind it is.
 const LINE_START_LEN: usize = 16;
 
@@ -31,6 +33,8 @@ pub(super) struct Boundary {
     /// The first byte of the latest message's content.
     flags: Option<u8>,
     events: Events,
+    /// `Some` if the response ends with [`END_MARK`]: whether that has come.
+    end_mark: Option<bool>,
 }
 
 /// A node ends its lines with a line feed only.
@@ -74,7 +78,35 @@ impl Boundary {
             remaining: 0,
             flags: None,
             events: Events::default(),
+            end_mark: None,
         }
+    }
+
+    pub fn expecting_end_mark(self, is_expected: bool) -> Self {
+        Self {
+            end_mark: is_expected.then_some(false),
+            ..self
+        }
+    }
+
+    /// How many of the latest bytes are the end mark, or may become it. The client must not get them.
+    pub fn withheld(&self) -> usize {
+        match self.end_mark {
+            None => 0,
+            Some(false) => self.prefix.0,
+            Some(true) => END_MARK.len(),
+        }
+    }
+
+    /// Whether the response can be whole if it ends here, without trailers.
+    pub fn is_complete(&self) -> bool {
+        self.is_reached()
+            && match self.framing {
+                Framing::S2s => self.end_mark != Some(false) || self.is_terminal(),
+                Framing::Grpc => false,
+                Framing::Events => self.is_terminal(),
+                Framing::DurableEvents => true,
+            }
     }
 
     pub fn is_reached(&self) -> bool {
@@ -113,8 +145,11 @@ impl Boundary {
             self.prefix = (self.prefix.0 + 1, self.prefix.1 << 8 | u32::from(bytes[at]));
             at += 1;
             if self.prefix.0 == prefix_len {
-                self.flags = None;
                 self.remaining = std::mem::take(&mut self.prefix).1 as usize;
+                match &mut self.end_mark {
+                    Some(has_come) if self.remaining == 0 => *has_come = true,
+                    _ => self.flags = None,
+                }
             }
         }
         at
@@ -140,6 +175,20 @@ mod tests {
                 let end = split + boundary.advance(&bytes[split..], true);
                 assert_eq!(Some(&end), ends.iter().find(|it| **it >= split));
             }
+        }
+    }
+
+    #[test]
+    fn an_s2s_session_is_complete_only_with_its_end_mark_which_is_never_passed_on() {
+        let bytes = [&[0, 0, 2, 0, 9][..], END_MARK].concat();
+        for split in 0..=bytes.len() {
+            let mut boundary = Boundary::new(Framing::S2s).expecting_end_mark(true);
+            boundary.advance(&bytes[..split], false);
+            assert_eq!(
+                split - boundary.withheld(),
+                if split < 3 { 0 } else { split.min(5) }
+            );
+            assert_eq!(boundary.is_complete(), split == bytes.len());
         }
     }
 

@@ -10,8 +10,10 @@ use std::net::SocketAddr;
 
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Request, Version, header};
+use axum::http::{HeaderName, HeaderValue, Request, StatusCode, Version, header};
 use axum::response::Response;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
 use http_body::Body as _;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::BasinName;
@@ -22,11 +24,14 @@ use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
 
+use self::boundary::END_MARK;
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
 use crate::intake::{BodyBudget, Intake};
 
 const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
+/// Announces that the response ends with [`END_MARK`].
+const HAS_END_MARK: HeaderName = HeaderName::from_static("millrace-end-mark");
 const UNRESPONSIVE: &str = "it does not respond";
 /// The state of one forwarded request.
 const REQUEST_BYTES: usize = 16 << 10;
@@ -61,6 +66,9 @@ pub(crate) struct Envelope {
     pub origin: Option<String>,
     client: Option<SocketAddr>,
     is_http_10: bool,
+    /// For an S2S session. See [`with_end_mark`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_end_mark: bool,
 }
 
 /// What a relay must know of a request to end it cleanly.
@@ -171,6 +179,7 @@ pub(crate) async fn send(
         origin,
         client,
         is_http_10: parts.version == Version::HTTP_10,
+        wants_end_mark: shape.framing == Some(Framing::S2s),
     };
     parts.extensions.clear();
     for name in DROPPED_HEADERS {
@@ -235,6 +244,23 @@ pub(crate) async fn send(
     }
     .start(request, (!is_complete).then_some(intake))
     .await
+}
+
+/// Ends an S2S session with a mark that the forwarder removes. HAProxy ends a response normally when its node is killed,
+/// and S2S itself has nothing that tells that from a complete session.
+pub(crate) fn with_end_mark(mut response: Response) -> Response {
+    if response.status() != StatusCode::OK || response.body().size_hint().exact().is_some() {
+        return response;
+    }
+    response
+        .headers_mut()
+        .insert(HAS_END_MARK, HeaderValue::from_static("true"));
+    response.map(|body| {
+        Body::from_stream(
+            body.into_data_stream()
+                .chain(stream::iter([Ok(Bytes::from_static(END_MARK))])),
+        )
+    })
 }
 
 fn not_applied(why: String) -> ServiceError {

@@ -2,7 +2,7 @@
 //! outcome is unknown.
 
 use h2::Reason;
-use http::{HeaderName, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Response, StatusCode};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
@@ -10,6 +10,8 @@ use millrace_server_service::clusters::ANSWER;
 
 use super::{Kind, Target};
 
+/// On the refusal of a node that the forwarder should not have reached, so that it connects again.
+pub(super) const MISDIRECTED: HeaderName = HeaderName::from_static("millrace-misdirected");
 const OVERLOADED: HeaderName = HeaderName::from_static("millrace-overloaded");
 
 /// Tells a forwarding cluster that no handler has seen its request. Without a body, it holds no memory while it waits
@@ -21,6 +23,13 @@ pub(crate) fn overloaded() -> Response<()> {
         .header(OVERLOADED, "true")
         .body(())
         .expect("it is valid")
+}
+
+pub(crate) fn misdirected<B>(mut refusal: Response<B>) -> Response<B> {
+    refusal
+        .headers_mut()
+        .insert(MISDIRECTED, HeaderValue::from_static("true"));
+    refusal
 }
 
 pub(crate) fn is_overloaded<B>(response: &Response<B>) -> bool {

@@ -34,7 +34,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::boundary::Boundary;
-use super::{Framing, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome};
+use super::{Framing, HAS_END_MARK, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome};
 use crate::grpc::trailers;
 use crate::http::{frames, sse};
 use crate::intake::{Intake, Unreceived};
@@ -70,8 +70,17 @@ struct Unsent {
 }
 
 impl Unsent {
+    /// Bytes that can be passed on.
+    fn ready(&self) -> usize {
+        self.bytes
+            .len()
+            .saturating_sub(self.boundary.as_ref().map_or(0, Boundary::withheld))
+    }
+
     fn take(&mut self) -> Frame<Bytes> {
-        let bytes = std::mem::take(&mut self.bytes).freeze();
+        let withheld = BytesMut::from(&self.bytes[self.ready()..]);
+        self.bytes.truncate(self.ready());
+        let bytes = std::mem::replace(&mut self.bytes, withheld).freeze();
         Frame::data(match &self.buffer {
             Some(buffer) => buffer.until_sent(bytes),
             None => bytes,
@@ -145,7 +154,7 @@ impl Relay {
             (Some(_), Some(why)) if ended.as_ref().is_ok_and(has_succeeded) => ended = why,
             _ => {}
         }
-        if !unsent.bytes.is_empty() {
+        if unsent.ready() > 0 {
             let _ = output.send(Ok(unsent.take())).await;
         }
         let last = match ended {
@@ -291,31 +300,50 @@ impl Relay {
             response => response.map_err(|error| self.lost(error))?.into_parts(),
         };
         stream.heard();
+        if parts.headers.remove(outcome::MISDIRECTED).is_some() {
+            self.pool.retire(stream);
+        }
+        let has_end_mark = parts.headers.remove(HAS_END_MARK).is_some();
         let length = parts.headers.get(header::CONTENT_LENGTH);
         let is_event_stream = length.is_none()
             && parts
                 .headers
                 .get(header::CONTENT_TYPE)
                 .is_some_and(|it| it == media::EVENT_STREAM);
-        let is_framed =
-            |framing: &Framing| parts.status == StatusCode::OK && (is_event_stream || !framing.has_events());
-        unsent.boundary = self.shape.framing.filter(is_framed).map(Boundary::new);
+        let is_framed = |framing: &Framing| {
+            parts.status == StatusCode::OK
+                && !parts.headers.contains_key("grpc-status")
+                && (is_event_stream || !framing.has_events())
+        };
+        unsent.boundary = self
+            .shape
+            .framing
+            .filter(is_framed)
+            .map(|it| Boundary::new(it).expecting_end_mark(has_end_mark));
         // Any other response is finished, as its owner would.
         let is_endless = self.shape.kind == Kind::Read && unsent.boundary.is_some() && length.is_none();
         let length = length.and_then(|it| it.to_str().ok()?.parse::<usize>().ok());
         if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX) {
-            let buffer = self.entrance.clusters().response_buffer(
-                &self.pool,
-                self.access.memory(),
-                self.access.payer(),
-            );
+            let buffer = self
+                .entrance
+                .clusters()
+                .response_buffer(self.access.memory(), self.access.payer());
             parts.extensions.insert(buffer.clone());
             unsent.buffer = Some(buffer);
         }
         if let Some(head) = head.take() {
-            let _ = head.send(Ok((Response::from_parts(parts, ()), body.is_end_stream())));
+            let is_empty = body.is_end_stream() && unsent.boundary.is_none();
+            let _ = head.send(Ok((Response::from_parts(parts, ()), is_empty)));
         }
-        self.download_body(body, stream, is_endless, unsent, output).await
+        match self
+            .download_body(body, stream, is_endless, unsent, output)
+            .await?
+        {
+            None if unsent.boundary.as_ref().is_some_and(|it| !it.is_complete()) => {
+                Err(self.lost("its response ended early"))
+            }
+            trailers => Ok(trailers),
+        }
     }
 
     async fn download_body(
@@ -348,9 +376,9 @@ impl Relay {
                     }
                     unsent.bytes.extend_from_slice(&data[..len]);
                 }
-                Ok(room) = output.reserve(), if !unsent.bytes.is_empty() => {
+                Ok(room) = output.reserve(), if unsent.ready() > 0 => {
                     // It fails only on a closed stream, which the next read reports.
-                    let _ = body.flow_control().release_capacity(unsent.bytes.len());
+                    let _ = body.flow_control().release_capacity(unsent.ready());
                     room.send(Ok(unsent.take()));
                 }
             }

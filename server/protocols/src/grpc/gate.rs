@@ -33,7 +33,9 @@ pub(super) async fn authorized(
     next: Next,
 ) -> Result<Response, Refusal> {
     let (mut parts, body) = request.into_parts();
-    forward::open_envelope(&entrance, &mut parts).await?;
+    if let Err(why) = forward::open_envelope(&entrance, &mut parts).await {
+        return Ok(forward::outcome::misdirected(Refusal::from(why).into_response()));
+    }
     let method = Method::of(parts.uri.path());
     let operation = method.operation;
     let access = entrance.authenticate(&parts, operation).await?;

@@ -1,7 +1,7 @@
 //! `/v1/access-tokens`: issue, list, revoke.
 
 use axum::body::Body;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use millrace_api::json;
 use serde::Deserialize;
@@ -12,6 +12,9 @@ use super::stream_path::AccessTokenPath;
 use crate::web::body::required_json;
 use crate::web::failure::Failure;
 use crate::web::reply;
+
+/// In the response to a revocation, which has yet to reach them.
+pub const OTHER_LOCATIONS: HeaderName = HeaderName::from_static("millrace-other-locations");
 
 pub(super) async fn list(call: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
     let page = call.access.list_tokens(query.of_access_tokens()?).await?;
@@ -48,7 +51,7 @@ pub(super) async fn revoke(
     } else {
         call.access.revoke_token(id).await.map(|()| 1)?
     };
-    Ok(if call.access.is_revocation_pending().await? {
+    let mut response = if call.access.is_revocation_pending().await? {
         reply::json(
             StatusCode::ACCEPTED,
             &serde_json::json!({ "revoked": revoked, "pending": true }),
@@ -57,5 +60,11 @@ pub(super) async fn revoke(
         reply::json(StatusCode::OK, &json::RevokeAccessTokensResponse { revoked })
     } else {
         reply::empty(StatusCode::NO_CONTENT)
-    })
+    };
+    if call.access.has_other_locations() {
+        response
+            .headers_mut()
+            .insert(OTHER_LOCATIONS, HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }

@@ -2,8 +2,9 @@
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use millrace_api::access::Operation;
+use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConfigLayout, Rfc3339};
 use millrace_server_service::operations::types::{BasinInfo, CreateBasin};
 
@@ -35,7 +36,22 @@ pub(super) async fn create(call: Call, headers: HeaderMap, body: Body) -> Result
         request_token,
         in_this_cluster: false,
     };
-    let done = call.access.create_basin(request.basin, create).await?;
+    let (has_location, created) = (
+        create.location.is_some(),
+        call.access.create_basin(request.basin.clone(), create),
+    );
+    let done = match created.await {
+        // The caller may need no basin if this one is where it should be, and may not be allowed to list it.
+        Err(error) if has_location && error.code() == Some(ErrorCode::ResourceAlreadyExists) => {
+            let location = call.access.location_of(&request.basin);
+            let failure = Failure::from(error);
+            return Ok(match location {
+                Some(location) => failure.with_field("location", location),
+                None => failure.into_response(),
+            });
+        }
+        done => done?,
+    };
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 

@@ -245,30 +245,40 @@ where
         // A browser's EventSource gives up for good after an error status.
         let event_source = events(request.method(), request.uri(), request.headers())
             .filter(|_| media::read_protocol(request.headers()) == Protocol::EventStream);
+        let is_from_cluster = request.headers().contains_key(CREDENTIAL);
         Either::Right(Box::pin(async move {
             let request = match gateway.route(request).await {
                 Ok(Either::Left(request)) => request,
                 Ok(Either::Right(response)) => return Ok(response),
-                Err(failure) if event_source.is_some() && failure.is_temporary() => {
-                    let event = failure.into_event();
-                    // Durable Streams has no event for errors.
-                    let is_empty = event_source == Some(Framing::DurableEvents);
-                    return Ok(if is_empty {
-                        event.map(|_| Body::from(":\n\n"))
+                Err(failure) => {
+                    let is_misdirected = is_from_cluster && failure.code() == Some(ErrorCode::HotServer);
+                    let refusal = match event_source.filter(|_| failure.is_temporary()) {
+                        // It has no event for errors.
+                        Some(Framing::DurableEvents) => failure.into_event().map(|_| Body::from(":\n\n")),
+                        Some(_) => failure.into_event(),
+                        None => reply::uncached(failure.into_response()),
+                    };
+                    return Ok(if is_misdirected {
+                        forward::outcome::misdirected(refusal)
                     } else {
-                        event
+                        refusal
                     });
                 }
-                Err(failure) => return Ok(reply::uncached(failure.into_response())),
             };
-            let was_forwarded = request.extensions().get::<Envelope>().is_some();
+            let envelope = request.extensions().get::<Envelope>();
+            let (was_forwarded, wants_end_mark) =
+                (envelope.is_some(), envelope.is_some_and(|it| it.wants_end_mark));
             let mut response = local.oneshot(request).await?;
             if let Some(&Code::Api(code)) = response.extensions().get().filter(|_| was_forwarded) {
                 response
                     .headers_mut()
                     .insert(CODE, HeaderValue::from_static(code.as_str()));
             }
-            Ok(response)
+            Ok(if wants_end_mark {
+                forward::with_end_mark(response)
+            } else {
+                response
+            })
         }))
     }
 }

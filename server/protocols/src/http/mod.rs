@@ -45,6 +45,7 @@ use millrace_server_base::config::Cors;
 use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
 
+pub use self::access_tokens::OTHER_LOCATIONS;
 use self::call::Call;
 pub use self::durable::DurableOptions;
 pub use self::gateway::Gateway;

@@ -172,7 +172,11 @@ mod tests {
             client.shutdown().await.unwrap();
             let mut text = String::new();
             client.read_to_string(&mut text).await.unwrap();
-            assert_eq!(text.matches("answer").count(), requests.len(), "{requests:?}");
+            assert_eq!(
+                text.replace("millrace-answer", "").matches("answer").count(),
+                requests.len(),
+                "{requests:?}"
+            );
         }
     }
 

@@ -68,6 +68,15 @@ impl Failure {
         response
     }
 
+    /// The response, with a further field in its body.
+    pub fn with_field(self, name: &str, value: String) -> Response {
+        let mut body: serde_json::Value = json::parse(&error_body(&self.error)).expect("it is JSON");
+        body[name] = value.into();
+        let mut response = self.into_response().map(|_| json::to_vec(&body).into());
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        response
+    }
+
     pub fn unknown_path(path: &str) -> Self {
         let mut names = ["/v1/streams/", "/v1/access-tokens/", "/v1/metrics/"]
             .into_iter()

@@ -65,7 +65,11 @@ impl Entrance {
             } => {
                 let reserved = async {
                     let access = self.on_behalf_of(authority, None, None, request).await?;
-                    access.may(Operation::CreateBasin, Some(&name), None, None)?;
+                    // Not `Access::may`: the name of this cluster's audit basin is simply taken.
+                    access
+                        .ctx
+                        .caller
+                        .may(Operation::CreateBasin, Some(&name), None, None)?;
                     accounts.reserve(&sender.location, name, location, holders).await
                 };
                 reply(reserved.await.map(Encoded))
@@ -184,6 +188,28 @@ impl Access {
                 .await
         });
         change.await.map_err(|_| unavailable("this node is stopping"))?
+    }
+
+    /// Whether the account has other clusters, or had them when this one was backed up.
+    pub fn has_other_locations(&self) -> bool {
+        matches!(self.frontend.clusters.stored_account(), Ok(Some(it)) if it.roster.clusters.len() > 1)
+    }
+
+    /// For a caller who was told that the basin exists: where, as far as this node knows.
+    pub fn location_of(&self, basin: &BasinName) -> Option<String> {
+        let frontend = &self.frontend;
+        if frontend.clusters.account().ok()?.is_some() {
+            let entry = frontend.meta.state().directory_entry(basin).ok()??;
+            return entry.is_active().then(|| entry.location.to_string());
+        }
+        Some(
+            frontend
+                .metadata
+                .basin(basin)
+                .ok()?
+                .location
+                .unwrap_or_else(|| frontend.location.to_string()),
+        )
     }
 
     /// After a revocation: whether it holds only in this cluster so far.

@@ -23,8 +23,8 @@ use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 pub use self::types::{
@@ -45,7 +45,8 @@ pub struct Accounts {
     pub(crate) lifecycle: Lifecycle,
     /// The node's setting, which counts until its cluster has joined.
     pub(crate) location: LocationName,
-    /// The revocations that the home has got while this cluster is diverged, and so cannot forget them.
+    /// The revocations that the home has got while this cluster is diverged, and so cannot forget them. Locked
+    /// while any are sent.
     pub(crate) passed_on: Mutex<BTreeSet<(Issuer, bool)>>,
 }
 
@@ -117,7 +118,12 @@ impl Accounts {
                 .membership()?
                 .problem()
                 .map(str::to_owned)
-                .or(self.clusters.problem(Problem::Mirror)),
+                .or(self.clusters.problem(Problem::Mirror))
+                .or(account
+                    .cursor
+                    .copy_after
+                    .as_ref()
+                    .map(|_| "it is still copying the account".into())),
             has_diverged: account.standing == Standing::Diverged,
         })
     }

@@ -127,10 +127,11 @@ impl Accounts {
 
     /// Passes on to the home the revocations that were made here.
     pub(crate) async fn report_revocations(&self) -> Result<(), ServiceError> {
+        let mut passed_on = self.passed_on.lock().await;
         let account = self.connected_account()?;
         let is_diverged = account.standing == Standing::Diverged;
         if !is_diverged {
-            self.passed_on.lock().clear();
+            passed_on.clear();
         }
         let revocations = self
             .metadata
@@ -142,7 +143,7 @@ impl Accounts {
         for page in revocations.chunks(PAGE) {
             for revocation in page {
                 let key = (revocation.token.clone(), revocation.cascade);
-                if self.passed_on.lock().contains(&key) {
+                if passed_on.contains(&key) {
                     continue;
                 }
                 let by = revocation
@@ -161,7 +162,7 @@ impl Accounts {
                     }
                     None => self.revoke_for_member(revocation, &account.location).await?,
                 }
-                self.passed_on.lock().extend(is_diverged.then_some(key));
+                passed_on.extend(is_diverged.then_some(key));
             }
             if !is_diverged {
                 // Otherwise an earlier reply of the home could bring the tokens back.

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use millrace_server_base::memory::{Account, Client, Lease};
-use millrace_server_base::metrics::Counter;
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -35,30 +34,29 @@ pub struct ResponseBuffer {
 struct Cut {
     response: CancellationToken,
     connection: OnceLock<CancellationToken>,
-    failures: Counter,
 }
 
 impl Cut {
     fn cancel(&self) {
-        self.failures.inc();
         self.response.cancel();
         self.connection.get().inspect(|it| it.cancel());
     }
 }
 
 impl Buffers {
-    /// The response that has stalled for longer than the one with this key: the client's own, or else its family's.
-    fn longest_stalled(&self, (family, client, number): Key) -> Option<Key> {
+    /// The response that has stalled longest, if longer than the one with this key: of its client, or of its whole family.
+    fn longest_stalled(&self, (family, client, number): Key, in_family: bool) -> Option<Key> {
         let from = |client| self.waiting.range((family, client, 0)..).map(|(key, _)| *key);
-        let own = from(client)
-            .next()
-            .filter(|key| (key.0, key.1) == (family, client));
-        let of_family = || {
+        let found = if in_family {
             from(Client::Token(0))
                 .take_while(|key| key.0 == family)
                 .min_by_key(|key| key.2)
+        } else {
+            from(client)
+                .next()
+                .filter(|key| (key.0, key.1) == (family, client))
         };
-        own.or_else(of_family).filter(|key| key.2 < number)
+        found.filter(|key| key.2 < number)
     }
 
     fn next(&mut self) -> u64 {
@@ -68,16 +66,10 @@ impl Buffers {
 }
 
 impl ResponseBuffer {
-    pub(super) fn new(
-        all: Arc<Mutex<Buffers>>,
-        account: Account,
-        client: Client,
-        failures: Counter,
-    ) -> Arc<Self> {
+    pub(super) fn new(all: Arc<Mutex<Buffers>>, account: Account, client: Client) -> Arc<Self> {
         let cut = Cut {
             response: CancellationToken::new(),
             connection: OnceLock::new(),
-            failures,
         };
         Arc::new(Self {
             all,
@@ -103,7 +95,8 @@ impl ResponseBuffer {
             (self.account.lease(), self.cut.clone())
         });
         while !lease.try_grow(lease.bytes() + bytes) {
-            let stalled = all.longest_stalled(self.key(*number));
+            self.account.count_refusal();
+            let stalled = all.longest_stalled(self.key(*number), !self.account.has_room_in_family(bytes));
             let Some((_, stalled)) = stalled.and_then(|key| all.waiting.remove(&key)) else {
                 cut.cancel();
                 return false;
@@ -175,20 +168,16 @@ mod tests {
 
     use super::*;
 
-    struct Node(Arc<Mutex<Buffers>>, Budget, Counter);
+    struct Node(Arc<Mutex<Buffers>>, Budget);
 
     impl Node {
         fn new() -> Self {
-            Self(
-                Arc::default(),
-                Budget::new("responses", 1000, Duration::ZERO),
-                Counter::default(),
-            )
+            Self(Arc::default(), Budget::new("responses", 1000, Duration::ZERO))
         }
 
         fn holding(&self, issuer: u64, token: u64, bytes: usize) -> Arc<ResponseBuffer> {
             let client = Client::Issued { issuer, token };
-            let buffer = ResponseBuffer::new(self.0.clone(), self.1.of(client), client, self.2.clone());
+            let buffer = ResponseBuffer::new(self.0.clone(), self.1.of(client), client);
             assert!(buffer.add(bytes));
             buffer
         }
@@ -216,7 +205,7 @@ mod tests {
             [false, false, false, true, false]
         );
         assert!(connection.is_cancelled() && !stalled.add(1));
-        assert_eq!((node.1.used(), node.2.get()), (430, 1));
+        assert_eq!((node.1.used(), node.1.refusals()), (430, 1));
         drop((other, sibling, reading, stalled, later));
         assert_eq!((node.1.used(), node.0.lock().waiting.len()), (0, 0));
     }
@@ -233,7 +222,9 @@ mod tests {
     fn stalled_tokens_make_room_for_their_sibling_but_not_for_another_family() {
         let node = Node::new();
         let stalled = [1, 2, 3].map(|token| node.holding(1, token, 250));
+        let fresh = node.holding(1, 4, 1);
         let sibling = node.holding(1, 4, 100);
+        assert_eq!(are_cut([&fresh]), [false]);
         assert_eq!(
             are_cut([&stalled[0], &stalled[1], &sibling]),
             [true, false, false]

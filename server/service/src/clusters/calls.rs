@@ -309,13 +309,18 @@ impl Clusters {
             PeerCall::Poll { wait_ms, .. } => Duration::from_millis(wait_ms + 5000),
             _ => Duration::from_secs(15),
         };
-        let reply = exchange(&self.pool(peer), peer, call, limit).await;
+        let pool = self.pool(peer);
+        let reply = exchange(&pool, peer, call, limit).await;
         let reply = reply.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         match reply.map_err(|why| unavailable(format!("cannot reach location {}: {why}", peer.location)))? {
-            Err(PeerError::Rejected(why)) => Err(PeerError::Rejected(format!(
-                "location {} refused the call: {why}",
-                peer.location
-            ))),
+            Err(PeerError::Rejected(why)) => {
+                // The name may have moved, and another cluster have got its address.
+                pool.retire_all();
+                Err(PeerError::Rejected(format!(
+                    "location {} refused the call: {why}",
+                    peer.location
+                )))
+            }
             reply => reply,
         }
     }

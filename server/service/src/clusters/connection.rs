@@ -26,6 +26,8 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection whose ping takes longer than this gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(12);
+/// The same while an append session is open. A slowed one gets an answer within each `append-timeout`.
+const SESSION_PING_TIMEOUT: Duration = Duration::from_secs(60);
 const STREAMS_MAX: usize = 100;
 /// Bytes of a request that may wait for the connection without a lease of their own.
 pub const SEND_BUFFER_BYTES: usize = 16 << 10;
@@ -59,7 +61,7 @@ pub(super) enum Phase {
 
 /// What the requests of a connection report.
 pub(super) struct Usage {
-    pub uploads: AtomicUsize,
+    pub append_sessions: AtomicUsize,
     /// See [`Load::may_be_blocked`].
     pub may_be_blocked: AtomicBool,
     /// When a part of a response last arrived. Pings do not count, because a proxy answers them.
@@ -76,7 +78,7 @@ impl Connection {
     pub fn open(dialer: Arc<Dialer>) -> Arc<Self> {
         let (sender, phase) = watch::channel(Phase::Connecting);
         let usage = Arc::new(Usage {
-            uploads: AtomicUsize::new(0),
+            append_sessions: AtomicUsize::new(0),
             may_be_blocked: AtomicBool::new(false),
             heard_at: Mutex::new(Instant::now()),
         });
@@ -164,7 +166,7 @@ pub(super) fn timed_out() -> String {
     format!("no connection within {CONNECT_TIMEOUT:?}")
 }
 
-/// Returns when the peer stops answering. One that holds an upload back reads no pings either, which proves nothing.
+/// Returns when the peer stops answering. One that holds an upload back reads no pings either, but still responds.
 async fn keep_alive(
     mut pings: PingPong,
     sender: SendRequest<Bytes>,
@@ -174,13 +176,21 @@ async fn keep_alive(
     loop {
         phase.send_replace(Phase::Ready(sender.clone()));
         sleep(PING_INTERVAL).await;
+        let pinged_at = Instant::now();
         let mut pong = std::pin::pin!(pings.ping(Ping::opaque()));
         if timeout(PING_INTERVAL, &mut pong).await.is_ok() {
             continue;
         }
         phase.send_replace(Phase::Slow);
         while timeout(PING_TIMEOUT, &mut pong).await.is_err() {
-            if usage.uploads.load(Relaxed) == 0 && usage.silence() >= PING_TIMEOUT {
+            let has_sessions = usage.append_sessions.load(Relaxed) > 0;
+            if usage.silence().min(pinged_at.elapsed())
+                >= if has_sessions {
+                    SESSION_PING_TIMEOUT
+                } else {
+                    PING_TIMEOUT
+                }
+            {
                 return;
             }
         }

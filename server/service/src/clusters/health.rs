@@ -70,7 +70,7 @@ impl Clusters {
         metrics.counters("location_requests", help, |it| {
             it.samples(|pool| pool.forwarded.get())
         });
-        let help = "Requests for another location that could not be forwarded, broke off, or were cut because their client did not read";
+        let help = "Requests for another location that could not be forwarded, or broke off";
         metrics.counters("location_failures", help, |it| {
             it.samples(|pool| pool.failures.get())
         });

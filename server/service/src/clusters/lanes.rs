@@ -41,11 +41,11 @@ pub(super) struct Load {
 }
 
 /// Returns a lane and a position in it, or `None` if the request needs a new connection. `load` is `None` for a connection
-/// that takes no request. With `must_share`, the client can have no further connection, new or idle.
+/// that takes no request. If connections are `scarce`, it shares one wherever it may.
 pub(super) fn choose<C>(
     lanes: &BTreeMap<Lane, Vec<C>>,
     lane: Lane,
-    must_share: bool,
+    scarce: bool,
     load: impl Fn(&C) -> Option<Load>,
 ) -> Option<(Lane, usize)> {
     if let Some(at) = lanes
@@ -57,29 +57,35 @@ pub(super) fn choose<C>(
     if !lane.is_for_clients() {
         return None;
     }
-    let (mut of_its_kind, mut least) = (0, None);
-    for (&other, connections) in lanes {
+    let (mut of_its_kind, mut least, mut idle) = (0, None, None);
+    for (&other, connections) in lanes.iter().filter(|(it, _)| it.is_for_clients()) {
         let (is_of_its_kind, may_share) = match (lane, other) {
             (Lane::Download(_), Lane::Download(_)) => (true, true),
             (Lane::Upload(family, ..), Lane::Upload(other, ..)) => (true, family == other),
             _ => (false, false),
         };
         of_its_kind += if is_of_its_kind { connections.len() } else { 0 };
-        for (at, connection) in connections.iter().enumerate() {
-            let Some(load) = load(connection).filter(|_| other.is_for_clients()) else {
-                continue;
-            };
-            if load.streams == 0 && !load.may_be_blocked && !must_share {
-                return Some((other, at));
+        if !may_share && idle.is_some() {
+            continue;
+        }
+        for (at, load) in connections
+            .iter()
+            .enumerate()
+            .filter_map(|(at, it)| Some((at, load(it)?)))
+        {
+            if load.streams == 0 && !load.may_be_blocked {
+                idle = Some((other, at));
+                if !scarce {
+                    return idle;
+                }
             }
             if may_share && least.is_none_or(|(streams, _)| load.streams < streams) {
                 least = Some((load.streams, (other, at)));
             }
         }
     }
-    least
-        .filter(|_| must_share || of_its_kind >= SEPARATE_CONNECTIONS_MAX)
-        .map(|(_, found)| found)
+    let shared = least.filter(|_| scarce || of_its_kind >= SEPARATE_CONNECTIONS_MAX);
+    shared.map(|(_, found)| found).or(idle)
 }
 
 #[cfg(test)]
@@ -94,7 +100,7 @@ mod tests {
         chosen_if(connections, lane, false)
     }
 
-    fn chosen_if(connections: &[(Lane, usize, bool)], lane: Lane, must_share: bool) -> Option<Lane> {
+    fn chosen_if(connections: &[(Lane, usize, bool)], lane: Lane, scarce: bool) -> Option<Lane> {
         let mut lanes = BTreeMap::<_, Vec<_>>::new();
         for &(lane, streams, may_be_blocked) in connections {
             lanes.entry(lane).or_default().push(Load {
@@ -102,10 +108,7 @@ mod tests {
                 may_be_blocked,
             });
         }
-        choose(&lanes, lane, must_share, |it| {
-            Some(*it).filter(|it| it.streams < 100)
-        })
-        .map(|(lane, _)| lane)
+        choose(&lanes, lane, scarce, |it| Some(*it).filter(|it| it.streams < 100)).map(|(lane, _)| lane)
     }
 
     #[test]
@@ -135,10 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_a_further_connection_shares_only_within_its_family() {
+    fn scarce_connections_are_shared_within_a_family_before_an_idle_one_is_taken() {
         let connections = [(token(1, 1), 0, false), (token(2, 2), 5, false)];
         assert_eq!(chosen_if(&connections, token(2, 3), true), Some(token(2, 2)));
-        assert_eq!(chosen_if(&connections, token(4, 4), true), None);
+        assert_eq!(chosen_if(&connections, token(4, 4), true), Some(token(1, 1)));
+        assert_eq!(chosen_if(&connections[1..], token(4, 4), true), None);
     }
 
     #[test]

@@ -131,7 +131,7 @@ impl Clusters {
             .filter(|it| it.standing != Standing::Detached))
     }
 
-    fn stored_account(&self) -> Result<Option<Arc<Account>>, ServiceError> {
+    pub(crate) fn stored_account(&self) -> Result<Option<Arc<Account>>, ServiceError> {
         self.meta.state().account().map_err(storage)
     }
 
@@ -289,14 +289,9 @@ impl Clusters {
         }
     }
 
-    /// Counts the response to a request that is forwarded through `pool`.
-    pub fn response_buffer(&self, pool: &Pool, memory: &Memory, client: Client) -> Arc<ResponseBuffer> {
-        ResponseBuffer::new(
-            self.buffers.clone(),
-            memory.responses.of(client),
-            client,
-            pool.failures.clone(),
-        )
+    /// Counts the response to a forwarded request.
+    pub fn response_buffer(&self, memory: &Memory, client: Client) -> Arc<ResponseBuffer> {
+        ResponseBuffer::new(self.buffers.clone(), memory.responses.of(client), client)
     }
 }
 

@@ -62,6 +62,7 @@ pub struct Stream {
     _place: Option<Arc<Lease>>,
     /// Set for an upload, until the other cluster has answered it in full.
     is_uploading: bool,
+    is_session: bool,
 }
 
 impl Stream {
@@ -76,18 +77,16 @@ impl Stream {
 
     /// The whole response has arrived.
     pub fn finish(&mut self) {
-        if std::mem::take(&mut self.is_uploading) {
-            self.usage().uploads.fetch_sub(1, Relaxed);
-        }
+        self.is_uploading = false;
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        if self.is_uploading {
-            self.usage().may_be_blocked.store(true, Relaxed);
-            self.finish();
-        }
+        self.usage().may_be_blocked.fetch_or(self.is_uploading, Relaxed);
+        self.usage()
+            .append_sessions
+            .fetch_sub(self.is_session.into(), Relaxed);
     }
 }
 
@@ -130,10 +129,11 @@ impl Pool {
                 Ok(Phase::Ready(mut sender)) => {
                     if let Ok((response, body)) = sender.send_request(head.clone(), is_complete) {
                         stream.is_uploading = matches!(lane, Lane::Upload(..));
+                        stream.is_session = matches!(lane, Lane::Upload(.., Some(_)));
                         stream
                             .usage()
-                            .uploads
-                            .fetch_add(stream.is_uploading.into(), Relaxed);
+                            .append_sessions
+                            .fetch_add(stream.is_session.into(), Relaxed);
                         return Ok(OpenRequest {
                             body,
                             response,
@@ -151,7 +151,9 @@ impl Pool {
     fn pick(&self, lane: Lane) -> Result<Stream, Unsent> {
         let (lanes, is_silent) = (&mut *self.lanes.lock(), self.dialer.is_silent.load(Relaxed));
         let load = |it: &Pooled| it.connection.load(!is_silent);
-        let idle = match choose(lanes, lane, false, load) {
+        // The rest is for those that have nothing to share.
+        let scarce = self.connections.used() >= self.connections.size() / 4;
+        let idle = match choose(lanes, lane, scarce, load) {
             Some((other, at)) => {
                 let of_other = lanes.get_mut(&other).expect("it was chosen");
                 let connection = &of_other[at].connection;
@@ -178,11 +180,8 @@ impl Pool {
         let place = match lane {
             Lane::Probe | Lane::Control => None,
             Lane::Download(client) | Lane::Upload(_, client, _) => {
-                let Ok(place) = self.connections.of(client).lease_now(1) else {
-                    let (other, at) = choose(lanes, lane, true, load).ok_or(Unsent::NoConnection)?;
-                    return Ok(lanes.get_mut(&other).expect("it was chosen")[at].stream());
-                };
-                Some(Arc::new(place))
+                let place = self.connections.of(client).lease_now(1);
+                Some(Arc::new(place.map_err(|_| Unsent::NoConnection)?))
             }
         };
         let mut pooled = Pooled {
@@ -223,6 +222,7 @@ impl Pooled {
             connection: self.connection.clone(),
             _place: self.place.clone(),
             is_uploading: false,
+            is_session: false,
         }
     }
 
@@ -236,4 +236,55 @@ fn retain(lanes: &mut BTreeMap<Lane, Vec<Pooled>>, mut keeps: impl FnMut(Lane, &
         connections.retain_mut(|it| keeps(*lane, it));
         !connections.is_empty()
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicBool;
+
+    use millrace_server_base::env::Env;
+    use millrace_server_base::memory::Client;
+
+    use super::*;
+
+    /// Its connections never get to run, because the tests do not wait.
+    fn pool() -> Pool {
+        let dialer = Dialer {
+            url: "http://127.0.0.1:1".into(),
+            env: Env::system(),
+            ca: None,
+            window: 0,
+            is_silent: AtomicBool::new(false),
+        };
+        let budget = |size| Budget::new("test", size, Duration::ZERO);
+        Pool::new(dialer, budget(128), budget(0))
+    }
+
+    #[tokio::test]
+    async fn readers_and_one_tokens_sessions_leave_connections_for_all_others() {
+        let (pool, token) = (pool(), Client::Token(0));
+        let sessions = (0..500).map(|port| Lane::upload(token, Some(([192, 0, 2, 1], port).into())));
+        let readers = (0..500).map(|tenant| Lane::Download(Client::Token(tenant)));
+        let writers = (1..50).map(|tenant| Lane::upload(Client::Token(tenant), None));
+        let open = Vec::from_iter(
+            sessions
+                .chain(readers)
+                .chain(writers)
+                .map(|lane| pool.pick(lane).unwrap()),
+        );
+        assert_eq!(pool.connections.used(), 32 + 5 + 49);
+        drop(open);
+        pool.retire_all();
+        assert_eq!(pool.connections.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_full_budget_refuses_further_tenants_but_not_the_clusters_own_calls() {
+        let (pool, tenant) = (pool(), |number| Lane::upload(Client::Token(number), None));
+        let mut open = Vec::from_iter((0..128).map(|number| pool.pick(tenant(number)).unwrap()));
+        assert!(matches!(pool.pick(tenant(128)), Err(Unsent::NoConnection)));
+        assert!(pool.pick(Lane::Control).is_ok() && pool.pick(tenant(5)).is_ok());
+        open.pop();
+        assert!(pool.pick(tenant(128)).is_ok());
+    }
 }

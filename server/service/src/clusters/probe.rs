@@ -86,7 +86,11 @@ impl Pool {
             return Some(timed_out);
         };
         match timeout(TIMEOUT, &mut request.response).await {
-            Ok(Ok(response)) => Some(!self.note_response(&response)),
+            // A proxy may answer or deny this path itself.
+            Ok(Ok(response)) if is_from_cluster(&response, false) => {
+                self.probe.reset();
+                Some(false)
+            }
             Ok(Err(error)) if error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM) => None,
             _ => Some(true),
         }

@@ -13,6 +13,7 @@ use millrace_api::json::{
 };
 use millrace_api::printable;
 use millrace_server_base::env::Env;
+use millrace_server_protocols::http::OTHER_LOCATIONS;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::args::{IssueArgs, TokenArgs, TokenCommand};
@@ -87,10 +88,10 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
 
 /// A member cluster that cannot reach its account's home still revokes the token for itself.
 async fn revoke(api: &Api, path: &str) -> anyhow::Result<Bytes> {
-    let answer = match api.request(Method::DELETE, path, Vec::new()).await {
+    let (headers, answer) = match api.request_with_headers(Method::DELETE, path, Vec::new()).await {
         Err(error) if error.is::<Unavailable>() => {
             let path = format!("{path}{}local=true", if path.contains('?') { '&' } else { '?' });
-            api.request(Method::DELETE, &path, Vec::new())
+            api.request_with_headers(Method::DELETE, &path, Vec::new())
                 .await
                 .map_err(|_| error)?
         }
@@ -100,7 +101,9 @@ async fn revoke(api: &Api, path: &str) -> anyhow::Result<Bytes> {
         output::note(
             "millrace: warning: revoked only in this cluster until the account's home is reachable; repeat the command on the other clusters\n",
         );
-    } else if let Some(warning) = pending::warning(api).await {
+    } else if headers.is_none_or(|it| it.contains_key(OTHER_LOCATIONS))
+        && let Some(warning) = pending::warning(api).await
+    {
         output::note(&format!("millrace: warning: {}\n", printable::line(&warning)));
     }
     Ok(answer)

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use http::Method;
-use millrace_api::json;
 use millrace_server_service::account::AccountStatus;
-use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::api::Api;
@@ -21,7 +18,11 @@ pub(super) async fn warning(api: &Api) -> Option<String> {
     loop {
         let account = match status(api).await {
             Ok(account) => account,
-            Err(error) => return unchecked(api, &error).await,
+            Err(error) => {
+                return Some(format!(
+                    "revoked, but cannot check whether the other locations know that yet: {error}"
+                ));
+            }
         };
         // The home's revision at the first look includes the revocation, and later ones need not be waited for.
         let home = account.locations.iter().find(|it| it.role == "home")?;
@@ -38,14 +39,6 @@ pub(super) async fn warning(api: &Api) -> Option<String> {
         }
         sleep(PAUSE).await;
     }
-}
-
-/// Without an operator token, there is nothing to say if the account has only one location.
-async fn unchecked(api: &Api, error: &anyhow::Error) -> Option<String> {
-    let listed = api.request(Method::GET, "locations", Vec::new()).await;
-    let is_alone = listed.is_ok_and(|it| json::parse(&it).is_ok_and(|all: Vec<IgnoredAny>| all.len() < 2));
-    (!is_alone)
-        .then(|| format!("revoked, but cannot check whether any other locations know that yet: {error}"))
 }
 
 fn pending(account: &AccountStatus, revision: Option<u64>) -> Vec<String> {

@@ -144,9 +144,11 @@ pub(super) fn compare_basins(
             Some(holder) if holder == *location => {}
             Some(holder) if enrollment.audit.as_ref() == Some(&basin.0) => {
                 let name = basin.0;
+                let example = BasinName::new(format!("{name}-{location}"))
+                    .map_or("second-audit-log".into(), |it| it.to_string());
                 return Err(ServiceError::invalid(format!(
                     "location {holder} has a basin named {name}, which is this cluster's audit log. Restart this \
-                     cluster's nodes with another name, such as audit = \"{name}-{location}\" (in a cluster, then run \
+                     cluster's nodes with another name, such as audit = \"{example}\" (in a cluster, then run \
                      `millrace cluster security apply`). Then save the old log if you need it, delete its basin here, \
                      and wait until it is no longer listed"
                 )));
