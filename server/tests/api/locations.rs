@@ -472,8 +472,22 @@ async fn a_proxys_answer_is_not_taken_for_the_clusters() {
 #[tokio::test]
 async fn a_session_that_a_proxy_ends_for_its_killed_node_fails() {
     let (_member, api, _) = without_backend(|stream| {
-        let head = b"\x88\x00\x0fmillrace-answer\x011\x00\x11millrace-end-mark\x011\x00\x0ccontent-type\x09s2s/proto";
-        [frame(1, 4, stream, head), frame(0, 1, stream, &[])].concat()
+        let field = |name: &str, value: &str| {
+            [
+                &[0, name.len() as u8],
+                name.as_bytes(),
+                &[value.len() as u8],
+                value.as_bytes(),
+            ]
+            .concat()
+        };
+        let head = [
+            vec![0x88],
+            field("millrace-answer", "1"),
+            field("millrace-end-mark", "private, no-store, no-cache, no-transform"),
+            field("content-type", "s2s/proto"),
+        ];
+        [frame(1, 4, stream, &head.concat()), frame(0, 1, stream, &[])].concat()
     })
     .await;
     let mut follower = api.over(Transport::S2sHttp2).follow("count=5").await.unwrap();

@@ -8,8 +8,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::limits::BATCH_METERED_BYTES_MAX;
 use millrace_api::name::{BasinName, StreamName};
-use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 
 use super::meter::{Each, Exceeded};
 use super::named::Named;
@@ -23,6 +22,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const SESSION_PAUSE: Duration = Duration::from_secs(1);
 /// A producer's request that overtook another gives its charge back, and waits only briefly for the other.
 const PRODUCER_RECHECK: Duration = Duration::from_millis(500);
+/// How much later than possible a new waiter tries again. The delay shrinks as it waits, so the oldest comes first. Without
+/// it, one of a few sessions could lose every race until it is refused. A queue would stall with a client that does not read.
+const NEWCOMER_DELAY: Duration = Duration::from_millis(50);
 
 /// The limits on what one caller does with one stream, in one request or session.
 #[derive(Clone)]
@@ -168,7 +170,6 @@ impl Limited {
             .await
     }
 
-    /// Those that need no `recheck` wait in turns. If they raced, one of a few sessions could lose until it is refused.
     async fn retry<T>(
         &self,
         patience: Duration,
@@ -176,7 +177,6 @@ impl Limited {
         attempt: impl Fn() -> Result<T, Exceeded>,
     ) -> Result<T, ServiceError> {
         let deadline = Instant::now() + patience;
-        let mut turn: Option<(&Arc<Named>, MutexGuard<'_, ()>)> = None;
         loop {
             let exceeded = match attempt() {
                 Ok(allowed) => return Ok(allowed),
@@ -185,22 +185,11 @@ impl Limited {
             if Instant::now() + exceeded.after > deadline {
                 return Err(self.too_much(exceeded));
             }
-            let debts = self
-                .names()
-                .map(|it| (it, it.meter.appends_paid_at().duration_since(Instant::now())));
-            let slowest = debts
-                .max_by_key(|(_, debt)| *debt)
-                .filter(|(_, debt)| !debt.is_zero() && recheck == Duration::MAX);
-            turn = turn.filter(|(held, _)| slowest.is_some_and(|(named, _)| Arc::ptr_eq(named, held)));
-            match slowest {
-                Some((named, _)) if turn.is_none() => {
-                    turn = timeout_at(deadline, named.turn.lock())
-                        .await
-                        .ok()
-                        .map(|guard| (named, guard));
-                }
-                _ => sleep(exceeded.after.min(slowest.map_or(recheck, |(_, debt)| debt))).await,
-            }
+            let left = deadline
+                .duration_since(Instant::now())
+                .div_duration_f64(patience)
+                .min(1.0);
+            tokio::time::sleep((exceeded.after + NEWCOMER_DELAY.mul_f64(left)).min(recheck)).await;
         }
     }
 

@@ -135,12 +135,6 @@ impl Meter {
         }
     }
 
-    /// When all appends so far are paid for.
-    pub fn appends_paid_at(&self) -> Instant {
-        let [bytes, batches, _] = self.state.lock().paid;
-        bytes.max(batches)
-    }
-
     /// Takes these amounts, whatever was taken before.
     pub fn take(&self, amounts: &Each<u64>, now: Instant) {
         let mut state = self.state.lock();

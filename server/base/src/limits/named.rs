@@ -100,8 +100,6 @@ pub(super) struct Named {
     /// pays for them, or a writer that was fenced out could use up the rate of its successor, and a tenant its issuer's.
     pub failures: Meter,
     pub sessions: AtomicU64,
-    /// Held by the session that is next when the meter allows for an append.
-    pub turn: tokio::sync::Mutex<()>,
     pub stored: Mutex<Option<ReadOff>>,
     pub claims: Mutex<Claims>,
     /// See [`super::StreamTurn`].
@@ -119,7 +117,6 @@ impl Named {
             failures: Meter::new(name.kind(), Limit::default(), Instant::now()),
             name,
             sessions: AtomicU64::new(0),
-            turn: Default::default(),
             stored: Mutex::default(),
             claims: Mutex::default(),
             streams: Arc::default(),

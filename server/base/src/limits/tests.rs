@@ -109,7 +109,6 @@ async fn a_reload_limits_sessions_that_began_without_limits() {
 #[tokio::test]
 async fn sessions_that_wait_for_one_rate_take_turns() {
     let fixture = Fixture::with("[basins.'*']\nappend-batches = 2").await;
-    tokio::time::pause();
     let fixture = &fixture;
     let sessions = (0..6).map(|_| async move {
         let session = fixture.session(&[]).unwrap();

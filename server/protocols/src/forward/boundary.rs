@@ -4,7 +4,8 @@ use memchr::memchr;
 
 const S2S_TERMINAL: u8 = 0x80;
 /// An empty message, which is not valid S2S.
-pub(super) const END_MARK: &[u8] = &[0; 3];
+const S2S_END_MARK: &[u8] = &[0; 3];
+const CONTENT_END_MARK: &[u8] = b"\xffmillrace\x00ends\xfe";
 /// So much of a line says what kind it is.
 const LINE_START_LEN: usize = 16;
 
@@ -16,9 +17,20 @@ pub(crate) enum Framing {
     Events,
     /// Those of Durable Streams, where a `data` event belongs together with the `control` event after it.
     DurableEvents,
+    /// A Durable Streams catch-up read, which has no boundary before its end.
+    Content,
 }
 
 impl Framing {
+    /// For those that cannot tell a cut from an end by themselves.
+    pub fn end_mark(self) -> Option<&'static [u8]> {
+        match self {
+            Self::S2s => Some(S2S_END_MARK),
+            Self::Content => Some(CONTENT_END_MARK),
+            Self::Grpc | Self::Events | Self::DurableEvents => None,
+        }
+    }
+
     pub fn has_events(self) -> bool {
         matches!(self, Self::Events | Self::DurableEvents)
     }
@@ -33,8 +45,10 @@ pub(super) struct Boundary {
     /// The first byte of the latest message's content.
     flags: Option<u8>,
     events: Events,
-    /// `Some` if the response ends with [`END_MARK`]: whether that has come.
+    /// `Some` if the response ends with a [mark](Framing::end_mark): whether that has come.
     end_mark: Option<bool>,
+    /// The last bytes of [`Framing::Content`].
+    tail: Vec<u8>,
 }
 
 /// A node ends its lines with a line feed only.
@@ -79,6 +93,7 @@ impl Boundary {
             flags: None,
             events: Events::default(),
             end_mark: None,
+            tail: Vec::new(),
         }
     }
 
@@ -93,25 +108,27 @@ impl Boundary {
     pub fn withheld(&self) -> usize {
         match self.end_mark {
             None => 0,
+            Some(_) if self.framing == Framing::Content => self.tail.len(),
             Some(false) => self.prefix.0,
-            Some(true) => END_MARK.len(),
+            Some(true) => S2S_END_MARK.len(),
         }
     }
 
     /// Whether the response can be whole if it ends here, without trailers.
     pub fn is_complete(&self) -> bool {
-        self.is_reached()
-            && match self.framing {
-                Framing::S2s => self.end_mark != Some(false) || self.is_terminal(),
-                Framing::Grpc => false,
-                Framing::Events => self.is_terminal(),
-                Framing::DurableEvents => true,
-            }
+        match self.framing {
+            Framing::S2s => self.is_reached() && (self.end_mark != Some(false) || self.is_terminal()),
+            Framing::Grpc => false,
+            Framing::Events => self.is_reached() && self.is_terminal(),
+            Framing::DurableEvents => self.is_reached(),
+            Framing::Content => self.end_mark.is_none() || self.tail == CONTENT_END_MARK,
+        }
     }
 
     pub fn is_reached(&self) -> bool {
         let events = &self.events;
-        self.prefix.0 == 0
+        self.framing != Framing::Content
+            && self.prefix.0 == 0
             && self.remaining == 0
             && events.line.is_empty()
             && !events.is_in_event
@@ -123,12 +140,19 @@ impl Boundary {
         match self.framing {
             Framing::S2s => self.flags.is_some_and(|it| it & S2S_TERMINAL != 0),
             Framing::Events => self.events.is_last,
-            Framing::Grpc | Framing::DurableEvents => false,
+            Framing::Grpc | Framing::DurableEvents | Framing::Content => false,
         }
     }
 
     /// Returns how many of the bytes have passed: all, or with `stops` only those up to the next boundary.
     pub fn advance(&mut self, bytes: &[u8], stops: bool) -> usize {
+        if self.framing == Framing::Content {
+            let len = CONTENT_END_MARK.len();
+            self.tail
+                .extend_from_slice(&bytes[bytes.len().saturating_sub(len)..]);
+            self.tail.drain(..self.tail.len().saturating_sub(len));
+            return bytes.len();
+        }
         let prefix_len = if self.framing == Framing::S2s { 3 } else { 5 };
         let mut at = 0;
         while at < bytes.len() && !(stops && self.is_reached()) {
@@ -180,7 +204,7 @@ mod tests {
 
     #[test]
     fn an_s2s_session_is_complete_only_with_its_end_mark_which_is_never_passed_on() {
-        let bytes = [&[0, 0, 2, 0, 9][..], END_MARK].concat();
+        let bytes = [&[0, 0, 2, 0, 9][..], S2S_END_MARK].concat();
         for split in 0..=bytes.len() {
             let mut boundary = Boundary::new(Framing::S2s).expecting_end_mark(true);
             boundary.advance(&bytes[..split], false);
@@ -189,6 +213,18 @@ mod tests {
                 if split < 3 { 0 } else { split.min(5) }
             );
             assert_eq!(boundary.is_complete(), split == bytes.len());
+        }
+    }
+
+    #[test]
+    fn content_is_complete_only_with_its_end_mark_which_is_never_passed_on() {
+        let bytes = [&[0; 40][..], CONTENT_END_MARK].concat();
+        for split in 0..bytes.len() {
+            let mut boundary = Boundary::new(Framing::Content).expecting_end_mark(true);
+            boundary.advance(&bytes[..split], false);
+            assert!(split - boundary.withheld() <= 40 && !boundary.is_complete() && !boundary.is_reached());
+            boundary.advance(&bytes[split..], false);
+            assert!(bytes.len() - boundary.withheld() == 40 && boundary.is_complete());
         }
     }
 

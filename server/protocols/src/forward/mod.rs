@@ -24,13 +24,12 @@ use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
 
-use self::boundary::END_MARK;
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
 use crate::intake::{BodyBudget, Intake};
 
 const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
-/// Announces that the response ends with [`END_MARK`].
+/// Announces that the response ends with a [mark](Framing::end_mark). It has the value for the client's `cache-control`.
 const HAS_END_MARK: HeaderName = HeaderName::from_static("millrace-end-mark");
 const UNRESPONSIVE: &str = "it does not respond";
 /// The state of one forwarded request.
@@ -66,7 +65,7 @@ pub(crate) struct Envelope {
     pub origin: Option<String>,
     client: Option<SocketAddr>,
     is_http_10: bool,
-    /// For an S2S session. See [`with_end_mark`].
+    /// See [`with_end_mark`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_end_mark: bool,
 }
@@ -179,14 +178,17 @@ pub(crate) async fn send(
         origin,
         client,
         is_http_10: parts.version == Version::HTTP_10,
-        wants_end_mark: shape.framing == Some(Framing::S2s),
+        wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),
     };
     parts.extensions.clear();
     for name in DROPPED_HEADERS {
         parts.headers.remove(name);
     }
-    if shape.framing.is_some_and(Framing::has_events) {
-        // A proxy could otherwise compress the events, and hide where they end.
+    if shape
+        .framing
+        .is_some_and(|it| it.has_events() || it == Framing::Content)
+    {
+        // A proxy could otherwise compress the response, and hide where its events or content end.
         parts.headers.remove(header::ACCEPT_ENCODING);
     }
     if shape.framing == Some(Framing::Grpc) {
@@ -246,19 +248,25 @@ pub(crate) async fn send(
     .await
 }
 
-/// Ends an S2S session with a mark that the forwarder removes. HAProxy ends a response normally when its node is killed,
-/// and S2S itself has nothing that tells that from a complete session.
-pub(crate) fn with_end_mark(mut response: Response) -> Response {
-    if response.status() != StatusCode::OK || response.body().size_hint().exact().is_some() {
+/// Ends a response of unknown length with a mark that the forwarder removes. HAProxy ends a response normally when its node
+/// is killed, and the client would take that for all there is.
+pub(crate) fn with_end_mark(mut response: Response, mark: &'static [u8]) -> Response {
+    let has_length = response.body().size_hint().exact().is_some()
+        || response.headers().contains_key(header::CONTENT_LENGTH);
+    if response.status() != StatusCode::OK || has_length {
         return response;
     }
-    response
-        .headers_mut()
-        .insert(HAS_END_MARK, HeaderValue::from_static("true"));
+    // No cache may hand the mark to a client.
+    let (headers, no_store) = (
+        response.headers_mut(),
+        HeaderValue::from_static("no-store, no-transform"),
+    );
+    let caching = headers.insert(header::CACHE_CONTROL, no_store.clone());
+    headers.insert(HAS_END_MARK, caching.unwrap_or(no_store));
     response.map(|body| {
         Body::from_stream(
             body.into_data_stream()
-                .chain(stream::iter([Ok(Bytes::from_static(END_MARK))])),
+                .chain(stream::iter([Ok(Bytes::from_static(mark))])),
         )
     })
 }

@@ -167,7 +167,7 @@ impl Relay {
                     .framing
                     .filter(|_| unsent.boundary.is_some_and(|it| it.is_reached()))
                 {
-                    None => Err(error),
+                    None | Some(Framing::Content) => Err(error),
                     Some(Framing::S2s) => Ok(Frame::data(frames::terminal(&error))),
                     Some(Framing::Grpc) => Ok(Frame::trailers(trailers(&status(&error)))),
                     Some(Framing::Events) => Ok(Frame::data(sse::failed(&error))),
@@ -303,7 +303,10 @@ impl Relay {
         if parts.headers.remove(outcome::MISDIRECTED).is_some() {
             self.pool.retire(stream);
         }
-        let has_end_mark = parts.headers.remove(HAS_END_MARK).is_some();
+        let caching = parts.headers.remove(HAS_END_MARK);
+        let has_end_mark = caching
+            .map(|it| parts.headers.insert(header::CACHE_CONTROL, it))
+            .is_some();
         let length = parts.headers.get(header::CONTENT_LENGTH);
         let is_event_stream = length.is_none()
             && parts
@@ -314,6 +317,7 @@ impl Relay {
             parts.status == StatusCode::OK
                 && !parts.headers.contains_key("grpc-status")
                 && (is_event_stream || !framing.has_events())
+                && (has_end_mark || *framing != Framing::Content)
         };
         unsent.boundary = self
             .shape

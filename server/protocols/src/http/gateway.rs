@@ -156,30 +156,34 @@ fn linked_stream(parts: &Parts) -> Option<StreamName> {
 }
 
 fn shape(parts: &Parts) -> Shape {
-    let is_session = routes::stream_of_records(parts.uri.path()).is_some()
-        && media::content_type(&parts.headers) == ContentType::S2s;
+    let framing = framing(&parts.method, &parts.uri, &parts.headers);
     let kind = match parts.method {
         Method::GET | Method::HEAD => Kind::Read,
-        _ if is_session => Kind::AppendSession,
+        _ if framing == Some(Framing::S2s) => Kind::AppendSession,
         _ => Kind::Other,
     };
-    let events = || events(&parts.method, &parts.uri, &parts.headers);
-    Shape {
-        framing: is_session.then_some(Framing::S2s).or_else(events),
-        kind,
-    }
+    Shape { framing, kind }
 }
 
-/// The kind of server-sent events that a request asks for.
-fn events(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Framing> {
-    if method != Method::GET {
-        return None;
-    }
+/// That of a successful response.
+fn framing(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Framing> {
     if durable::is_route(uri.path()) {
-        let is_sse = uri.query()?.split('&').any(|pair| pair == "live=sse");
-        return is_sse.then_some(Framing::DurableEvents);
+        let live = uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .find_map(|pair| pair.strip_prefix("live="));
+        return match live {
+            _ if method != Method::GET => None,
+            Some(mode) => (mode == "sse").then_some(Framing::DurableEvents),
+            None => Some(Framing::Content),
+        };
     }
-    (media::read_protocol(headers) == Protocol::EventStream).then_some(Framing::Events)
+    if routes::stream_of_records(uri.path()).is_some() && media::content_type(headers) == ContentType::S2s {
+        return (method != Method::HEAD).then_some(Framing::S2s);
+    }
+    (method == Method::GET && media::read_protocol(headers) == Protocol::EventStream)
+        .then_some(Framing::Events)
 }
 
 /// Adapts another cluster's response to the client's connection, and to this node's CORS policy.
@@ -243,8 +247,9 @@ where
         }
         let Self(gateway, local) = self.clone();
         // A browser's EventSource gives up for good after an error status.
-        let event_source = events(request.method(), request.uri(), request.headers())
-            .filter(|_| media::read_protocol(request.headers()) == Protocol::EventStream);
+        let framing = framing(request.method(), request.uri(), request.headers());
+        let event_source = framing
+            .filter(|it| it.has_events() && media::read_protocol(request.headers()) == Protocol::EventStream);
         let is_from_cluster = request.headers().contains_key(CREDENTIAL);
         Either::Right(Box::pin(async move {
             let request = match gateway.route(request).await {
@@ -274,11 +279,12 @@ where
                     .headers_mut()
                     .insert(CODE, HeaderValue::from_static(code.as_str()));
             }
-            Ok(if wants_end_mark {
-                forward::with_end_mark(response)
-            } else {
-                response
-            })
+            Ok(
+                match framing.and_then(Framing::end_mark).filter(|_| wants_end_mark) {
+                    Some(mark) => forward::with_end_mark(response, mark),
+                    None => response,
+                },
+            )
         }))
     }
 }

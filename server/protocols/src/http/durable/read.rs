@@ -25,7 +25,6 @@ use tokio::time::{sleep, timeout};
 
 use super::headers::{self, set};
 use super::{StreamRequest, sse};
-use crate::forward::Envelope;
 use crate::revocable::revocable;
 use crate::web::client_close::ClientClose;
 use crate::web::failure::Failure;
@@ -132,7 +131,7 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
         *response.body_mut() = Body::from(first);
         return Ok(response);
     }
-    if request.parts.version == Version::HTTP_10 || request.parts.extensions.get::<Envelope>().is_some() {
+    if request.parts.version == Version::HTTP_10 {
         let first_len = std::mem::take(&mut first).len();
         if let Ok(rest_len) = timeout(MEASURE_TIMEOUT, measure(access, &mut reader, &mut content)).await {
             set(&mut response, header::CONTENT_LENGTH, first_len + rest_len?);
@@ -158,7 +157,7 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
 }
 
 /// Reads the rest only to learn its length. Without one, nothing but a TCP reset shows a cut in HTTP/1.0, and relays such as
-/// Docker's port proxy do not pass that on. HAProxy between two locations hides a cut too.
+/// Docker's port proxy do not pass that on.
 async fn measure(access: &Access, reader: &mut Reader, content: &mut Content) -> Result<usize, Failure> {
     let mut len = 0;
     loop {
