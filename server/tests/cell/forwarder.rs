@@ -15,7 +15,7 @@ use millrace_server_service::account::{LocationAction, LocationRequest, Location
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::operations::types::CreateBasin;
 
-use super::thread::NodeThread;
+use super::thread::{NodeThread, process_dir};
 use super::{PATIENCE, free_ports, settings};
 
 const LOCATION: &str = "edge";
@@ -64,7 +64,8 @@ impl Forwarder {
     }
 
     pub fn start(owner: &NodeThread, own: Settings) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        // That of a shared node is never dropped.
+        let dir = tempfile::tempdir_in(process_dir()).unwrap();
         let requires_tokens = own.auth == Some(AuthMode::Tokens);
         if let Some(basin) = &own.default_basin {
             // Otherwise the cluster that gets the first request would create it, and nothing would be forwarded.

@@ -27,6 +27,20 @@ pub struct TestNode {
     node: NodeThread,
 }
 
+/// For files that last as long as this process. Nothing runs at its end, so what earlier processes left is removed here.
+pub(super) fn process_dir() -> std::path::PathBuf {
+    let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-nodes");
+    for left in std::fs::read_dir(&all).into_iter().flatten().flatten() {
+        if !Path::new("/proc").join(left.file_name()).exists() {
+            // Another process may be at it too.
+            let _ = std::fs::remove_dir_all(left.path());
+        }
+    }
+    let own = all.join(std::process::id().to_string());
+    std::fs::create_dir_all(&own).expect("a directory");
+    own
+}
+
 impl TestNode {
     /// On a data directory of its own, with streams in memory unless `change` says otherwise.
     pub fn start(change: impl FnOnce(&mut Settings)) -> Self {
@@ -35,21 +49,12 @@ impl TestNode {
         Self::run(settings, Env::system(), Some(dir))
     }
 
-    /// For all tests of a process, as long as it lives. Nothing runs at its end, so what earlier processes left is
-    /// removed here.
+    /// For all tests of a process, as long as it lives.
     pub fn shared(change: impl FnOnce(&mut Settings)) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-nodes");
-        for left in std::fs::read_dir(&all).into_iter().flatten().flatten() {
-            let process = Path::new("/proc").join(left.file_name());
-            if !process.exists() {
-                // Another process may be at it too.
-                let _ = std::fs::remove_dir_all(left.path());
-            }
-        }
         // Under `cargo test`, one process has several shared nodes.
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let dir = all.join(format!("{}/{number}", std::process::id()));
+        let dir = process_dir().join(number.to_string());
         let settings = settings(&dir, change);
         Self::run(settings, Env::system(), None)
     }

@@ -63,6 +63,9 @@ pub(crate) struct Envelope {
     pub basin: Option<BasinName>,
     /// The scheme and host that the client used.
     pub origin: Option<String>,
+    /// For a fork: the basin that a path without one means to the client, unless its host names one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_basin: Option<BasinName>,
     client: Option<SocketAddr>,
     is_http_10: bool,
     /// See [`with_end_mark`].
@@ -161,7 +164,7 @@ pub(crate) async fn send(
     access: Access,
     (peer, target): (Peer, Target),
     shape: Shape,
-    origin: Option<String>,
+    (origin, default_basin): (Option<String>, Option<BasinName>),
     request: Request<Body>,
 ) -> Result<Response, ServiceError> {
     let (mut parts, body) = request.into_parts();
@@ -176,6 +179,7 @@ pub(crate) async fn send(
     let envelope = Envelope {
         basin,
         origin,
+        default_basin,
         client,
         is_http_10: parts.version == Version::HTTP_10,
         wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),

@@ -75,7 +75,7 @@ pub(super) async fn route(
             access,
             (peer, target),
             shape,
-            None,
+            (None, None),
             Request::from_parts(parts, body),
         ))
         .await;

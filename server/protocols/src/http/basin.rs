@@ -49,6 +49,18 @@ pub(super) fn in_host(parts: &Parts, app: &App) -> Option<String> {
     label(&host(&parts.uri, &parts.headers)?, domain)
 }
 
+/// The `default-basin` of the node that the client reached, unless the host name specifies a basin.
+pub(super) fn default_basin(parts: &Parts, app: &App) -> Option<BasinName> {
+    match parts.extensions.get::<Envelope>() {
+        Some(envelope) => envelope.default_basin.clone(),
+        None => app
+            .durable
+            .default_basin
+            .clone()
+            .filter(|_| in_host(parts, app).is_none()),
+    }
+}
+
 /// The host that the request was sent to, without port, in lower case.
 fn host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     let host = match uri.host() {

@@ -18,7 +18,7 @@ use millrace_server_service::traffic::Code;
 use percent_encoding::percent_decode_str;
 use tower::{Layer, Service, ServiceExt};
 
-use super::basin::Basin;
+use super::basin::{Basin, default_basin};
 use super::{App, durable, links, routes};
 use crate::forward::{self, Envelope, Framing, Kind, Shape, Target};
 use crate::web::failure::Failure;
@@ -101,9 +101,15 @@ impl Gateway {
         let access = match links::credential(&parts.uri).zip(linked_stream(&parts)) {
             Some((link, stream)) => entrance.admit_link(link, &stream, &parts).await?.0,
             None => {
-                entrance
-                    .authenticate(&parts, routes::operation_of(&parts.method, parts.uri.path()))
-                    .await?
+                let operation = routes::operation_of(&parts.method, parts.uri.path());
+                match entrance.authenticate(&parts, operation).await {
+                    // An unknown route is refused as such without a token. With one it is forwarded, since a later release
+                    // may know it.
+                    Err(_) if operation.is_none() => {
+                        return Ok(Either::Left(Request::from_parts(parts, body)));
+                    }
+                    access => access?,
+                }
             }
         };
         let target = self.target(&parts).unwrap_or(Target::Anywhere);
@@ -132,12 +138,15 @@ impl Gateway {
             parts.version,
             links::origin(&parts, self.app.has_tls),
         );
+        let default_basin = (parts.method == Method::PUT)
+            .then(|| default_basin(&parts, &self.app))
+            .flatten();
         let mut response = forward::send(
             entrance,
             access,
             (peer, target),
             shape,
-            origin,
+            (origin, default_basin),
             Request::from_parts(parts, body),
         )
         .await?;

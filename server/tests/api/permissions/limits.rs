@@ -172,6 +172,12 @@ async fn the_headers_of_every_request_count_against_its_share_of_memory() {
         open.push(session);
     }
     check_all(&trials, 8, async |_, trial| {
+        // A forwarder answers these itself, and the owner's share is full first.
+        if crate::cell::is_forwarded()
+            && ["node metrics", "the cell overview"].contains(&trial.world.row.name)
+        {
+            return;
+        }
         expect(
             trial.send(&heavy(&trial.api, 12_000)).await,
             "hot_server",

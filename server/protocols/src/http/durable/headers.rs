@@ -12,7 +12,7 @@ use millrace_server_service::operations::durable::{Fork, StreamState};
 use sha2::{Digest, Sha256};
 
 use super::{StreamRequest, split_path, stream_name};
-use crate::http::basin::in_host;
+use crate::http::basin::default_basin;
 use crate::web::failure::Failure;
 use crate::web::{self, reply};
 
@@ -160,14 +160,9 @@ pub(super) fn fork(request: &StreamRequest) -> Result<Option<Fork>, Failure> {
         }
     };
     let malformed = || Failure::bad_header("Stream-Fork-Offset must be an offset that the source returned");
-    let names_basin = named.is_some() || in_host(parts, app).is_some();
     Ok(Some(Fork {
         source,
-        other_basin: app
-            .durable
-            .default_basin
-            .clone()
-            .filter(|it| !names_basin && it != basin),
+        other_basin: default_basin(parts, app).filter(|it| named.is_none() && it != basin),
         offset: offset
             .map(|text| Offset::parse(text).ok_or_else(malformed))
             .transpose()?,
