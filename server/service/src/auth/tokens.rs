@@ -154,8 +154,8 @@ impl Tokens {
         self.identify(signer, expired, link::invalid).await
     }
 
-    /// The caller whose token `find` returns. Asks the leader and the home before it fails with `unknown`, but nobody
-    /// about one that has `expired`.
+    /// The caller whose token `find` returns. Asks the leader and the home before it fails with `unknown`. An
+    /// `expired` token fails at once.
     async fn identify(
         self: &Arc<Self>,
         find: impl Fn() -> Result<Option<AccessTokenRecord>, ServiceError>,

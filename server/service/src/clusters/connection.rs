@@ -114,7 +114,7 @@ impl Connection {
 }
 
 impl Dialer {
-    /// Connects, and runs the connection until it fails or nobody has it.
+    /// Connects, and runs the connection until it fails or its last handle is dropped.
     async fn drive(&self, phase: &watch::Sender<Phase>, usage: &Usage) -> Result<Infallible, Error> {
         let connected = timeout(CONNECT_TIMEOUT, async {
             let mut builder = Builder::new();
