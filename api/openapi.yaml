@@ -381,10 +381,13 @@ paths:
         "200":
           description: With `cascade`, the number of tokens that were revoked.
           content: {application/json: {schema: {$ref: "#/components/schemas/RevokedAccessTokens"}}}
+          headers: {millrace-other-locations: {$ref: "#/components/headers/OtherLocations"}}
         "202":
           description: With `local`, the revocation holds in this cluster, and is passed on once the home answers.
           content: {application/json: {schema: {$ref: "#/components/schemas/RevokedAccessTokens"}}}
-        "204": {description: Only this token was revoked.}
+        "204":
+          description: Only this token was revoked.
+          headers: {millrace-other-locations: {$ref: "#/components/headers/OtherLocations"}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/metrics:
@@ -855,6 +858,9 @@ components:
     Interval: {name: interval, in: query, schema: {$ref: "#/components/schemas/Interval"}}
 
   headers:
+    OtherLocations:
+      description: Not in S2. The account has other locations, where the revocation may not hold yet.
+      schema: {type: string, enum: ["true"]}
     ProvisionResult:
       required: true
       description: What the request did. `created` always comes with the status 201.
@@ -900,6 +906,7 @@ components:
       properties:
         code: {type: string}
         message: {type: string, description: "The wording may change, so match on `code`."}
+        location: {type: string, description: "Not in S2. Where an existing basin is, if its creation named a location."}
 
     BasinConfig:
       type: object

@@ -20,22 +20,22 @@ use crate::http::access_tokens::{ROOT, node, require_tokens};
 use crate::http::support::{TestNode, input};
 use crate::transport::*;
 
-fn root(node: &TestNode) -> Caller {
+pub fn root(node: &TestNode) -> Caller {
     Caller::at(node.addr).with_token(ROOT)
 }
 
-fn located(name: &str) -> TestNode {
+pub fn located(name: &str) -> TestNode {
     node(|it| (it.location, it.housekeeping_interval) = (Some(name.into()), Some(Duration::from_millis(200))))
 }
 
-fn located_in(dir: &Path, name: &str) -> TestNode {
+pub fn located_in(dir: &Path, name: &str) -> TestNode {
     TestNode::start_in(dir, |it| {
         require_tokens(it);
         it.location = Some(name.into());
     })
 }
 
-fn action(body: Value) -> Call {
+pub fn action(body: Value) -> Call {
     Call::Http(Method::POST, "/v1/account", body)
 }
 
@@ -81,7 +81,7 @@ fn usage_of(path: &str) -> Call {
     )
 }
 
-fn create_in(api: &Caller, location: &str) -> Call {
+pub fn create_in(api: &Caller, location: &str) -> Call {
     Call::Http(
         Method::POST,
         "/v1/basins",
@@ -101,7 +101,7 @@ async fn preview(api: &Caller, call: Call) -> Value {
         .collect()
 }
 
-async fn listed(api: &Caller) -> Value {
+pub async fn listed(api: &Caller) -> Value {
     api.ok(Call::ListBasins(List::new(&api.basin, "", 0))).await["items"][0].clone()
 }
 
@@ -318,6 +318,58 @@ async fn a_member_outlives_its_home_and_replaces_it() {
     assert_eq!(far.bodies("seq_num=0").await, ["far"]);
     for node in [&former, &member, &third] {
         wait_until_refused(&leaked.moved_to(node.addr), "authn").await;
+    }
+}
+
+#[tokio::test]
+async fn a_diverged_member_passes_on_every_revocation() {
+    let dir = tempfile::tempdir().unwrap();
+    let (current, backup) = (dir.path().join("current"), dir.path().join("backup"));
+    let (home, member) = (located_in(&current, "us"), located("eu"));
+    join(&home, "eu", &member).await;
+    let (addr, issuer) = (home.addr, root(&home));
+    let issue = async |id| {
+        issuer
+            .moved_to(addr)
+            .issue(json!({"id": id, "scope": Scope::all()}))
+            .await
+    };
+    let leaked = [("first", issue("first").await), ("second", issue("second").await)];
+    let restart = |dir| {
+        TestNode::start_in(dir, |it| {
+            require_tokens(it);
+            (it.location, it.http_addr) = (Some("us".into()), Some(addr));
+        })
+    };
+    drop(home);
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&current, &backup])
+        .status();
+    assert!(copied.unwrap().success());
+    let home = restart(&current);
+    for id in ["lost-1", "lost-2", "lost-3"] {
+        issue(id)
+            .await
+            .moved_to(member.addr)
+            .ok(Call::ListLocations)
+            .await;
+    }
+    drop(home);
+    let _home = restart(&backup);
+    eventually("the member notices", async || {
+        let account = root(&member)
+            .ok(Call::Http(Method::GET, "/v1/account", Value::Null))
+            .await;
+        account.to_string().contains("lost changes")
+    })
+    .await;
+    for (id, token) in leaked {
+        let path = format!("/v1/access-tokens/{id}?local=true").leak();
+        root(&member)
+            .ok(Call::Http(Method::DELETE, path, Value::Null))
+            .await;
+        wait_until_refused(&token.moved_to(addr), "authn").await;
     }
 }
 

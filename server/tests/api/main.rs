@@ -8,6 +8,7 @@ mod grpc;
 mod http;
 mod in_process;
 mod linear;
+mod link;
 mod locations;
 mod permissions;
 mod rules;

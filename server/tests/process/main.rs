@@ -7,6 +7,7 @@ mod crash;
 mod data;
 mod exposure;
 mod in_store;
+mod locations;
 mod monitoring;
 mod operate;
 mod port;

@@ -70,6 +70,7 @@ pub(super) fn locations(settings: &Settings) -> Result<ClusterOptions, ConfigErr
     Ok(ClusterOptions {
         ca: settings.location_ca.clone(),
         home_grace,
+        append_timeout: settings.append_timeout.unwrap_or(defaults.append_timeout),
         ..defaults
     })
 }

@@ -1012,6 +1012,7 @@ impl NodeConfig {
         let token_settings = auth::token_settings(&settings);
         let auth_grace = auth::grace(&settings)?;
         let locations = auth::locations(&settings)?;
+        let append_timeout = locations.append_timeout;
         let auth = auth::resolve(&settings)?;
         let data_dir_default = (metadata == MetadataMode::Disk).then(|| PathBuf::from(DATA_DIR_DEFAULT));
         let data_dir = settings
@@ -1108,7 +1109,7 @@ impl NodeConfig {
                     64 * MIB,
                     4 * MIB,
                 )?,
-                timeout: settings.append_timeout.unwrap_or(Duration::from_secs(30)),
+                timeout: append_timeout,
             },
             recent_bytes: bytes("recent-bytes", settings.recent_bytes, 64 * MIB, 0)?,
             keeps_flushed: !has_local_pages || settings.recent_bytes.is_some(),

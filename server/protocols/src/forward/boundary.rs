@@ -121,7 +121,7 @@ impl Boundary {
             Framing::Grpc => false,
             Framing::Events => self.is_reached() && self.is_terminal(),
             Framing::DurableEvents => self.is_reached(),
-            Framing::Content => self.end_mark.is_none() || self.tail == CONTENT_END_MARK,
+            Framing::Content => self.tail == CONTENT_END_MARK,
         }
     }
 

@@ -294,7 +294,7 @@ impl Relay {
                 return Err(not_applied(format!("location {} is busy", self.location)));
             }
             Ok(response) if !self.pool.note_response(&response) => {
-                self.pool.retire(stream);
+                self.pool.retire_unless_useful(stream);
                 return Err(self.lost(format!("its proxy returned HTTP {}", response.status())));
             }
             response => response.map_err(|error| self.lost(error))?.into_parts(),

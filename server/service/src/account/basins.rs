@@ -64,7 +64,14 @@ impl Accounts {
                 None if account.standing != Standing::Joined => {
                     return Err(unavailable("this cluster no longer follows the account's home"));
                 }
-                None => self.reserve_at_home(ctx, account, name, asked.clone()).await?,
+                None => {
+                    let entry = self.reserve_at_home(ctx, account, name, asked.clone()).await?;
+                    // A caller who is told that the basin exists learns its location from the mirror.
+                    if asked.is_some() && entry.is_active() && !in_this_cluster {
+                        self.wait_for_mirror().await?;
+                    }
+                    entry
+                }
             };
             let reconcile = || self.reconcile_at_home(&entry.location, vec![name.clone()]);
             if asked.as_ref().is_some_and(|asked| *asked != entry.location) {
@@ -184,12 +191,6 @@ impl Accounts {
         ctx: &RequestContext,
         create: CreateBasin,
     ) -> Result<BasinProvisioned, ServiceError> {
-        if self.metadata.audit.is_in(&create.name) {
-            return Err(ServiceError::new(
-                ErrorCode::PermissionDenied,
-                "the audit basin is read-only",
-            ));
-        }
         self.create_reserved(
             ctx,
             CreateBasin {

@@ -139,43 +139,49 @@ impl Accounts {
             .state()
             .local_revocations(usize::MAX)
             .map_err(storage)?;
-        let home = must_exist(&account.roster, &account.roster.home)?;
         for page in revocations.chunks(PAGE) {
+            let (mut sent, mut failure) = (Vec::new(), Ok(()));
             for revocation in page {
                 let key = (revocation.token.clone(), revocation.cascade);
                 if passed_on.contains(&key) {
                     continue;
                 }
-                let by = revocation
-                    .by
-                    .clone()
-                    .filter(|_| home.version.has(Feature::AccountActors));
-                let revocation = LocalRevocation {
-                    by,
-                    ..revocation.clone()
-                };
-                match self.home()? {
-                    Some(home) => {
-                        self.clusters
-                            .call::<()>(&home, &PeerCall::Revoke(Encoded(revocation)))
-                            .await?;
-                    }
-                    None => self.revoke_for_member(revocation, &account.location).await?,
+                failure = self.send_revocation(&account, revocation.clone()).await;
+                if failure.is_err() {
+                    break;
                 }
-                passed_on.extend(is_diverged.then_some(key));
+                if is_diverged {
+                    passed_on.insert(key);
+                } else {
+                    sent.push(revocation.clone());
+                }
             }
-            if !is_diverged {
+            // Also after a failure, so that a backlog shrinks on an unreliable link.
+            if !sent.is_empty() {
                 // Otherwise an earlier reply of the home could bring the tokens back.
                 self.wait_for_mirror().await?;
-                let forget = |it: &LocalRevocation| {
-                    self.commit(ForgetRevocation {
-                        revocation: it.clone(),
-                    })
-                };
-                try_join_all(page.iter().map(forget)).await?;
+                let forget = |revocation| self.commit(ForgetRevocation { revocation });
+                try_join_all(sent.into_iter().map(forget)).await?;
             }
+            failure?;
         }
         Ok(())
+    }
+
+    async fn send_revocation(
+        &self,
+        account: &Account,
+        mut revocation: LocalRevocation,
+    ) -> Result<(), ServiceError> {
+        let version = must_exist(&account.roster, &account.roster.home)?.version;
+        revocation.by.take_if(|_| !version.has(Feature::AccountActors));
+        match self.home()? {
+            Some(home) => Ok(self
+                .clusters
+                .call(&home, &PeerCall::Revoke(Encoded(revocation)))
+                .await?),
+            None => self.revoke_for_member(revocation, &account.location).await,
+        }
     }
 
     pub(crate) async fn revoke_for_member(

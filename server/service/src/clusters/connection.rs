@@ -26,8 +26,8 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection whose ping takes longer than this gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(12);
-/// The same while an append session is open. A slowed one gets an answer within each `append-timeout`.
-const SESSION_PING_TIMEOUT: Duration = Duration::from_secs(60);
+/// While an append session is open, the timeout is `append-timeout` plus this. A slowed session gets an answer within each.
+const SESSION_PING_MARGIN: Duration = Duration::from_secs(30);
 const STREAMS_MAX: usize = 100;
 /// Bytes of a request that may wait for the connection without a lease of their own.
 pub const SEND_BUFFER_BYTES: usize = 16 << 10;
@@ -41,6 +41,7 @@ pub(super) struct Dialer {
     pub ca: Option<PathBuf>,
     /// Bytes of a response that can arrive before they are passed on.
     pub window: u32,
+    pub append_timeout: Duration,
     /// The last attempt to connect timed out.
     pub is_silent: AtomicBool,
 }
@@ -69,6 +70,14 @@ pub(super) struct Usage {
 }
 
 impl Usage {
+    fn new() -> Self {
+        Self {
+            append_sessions: AtomicUsize::new(0),
+            may_be_blocked: AtomicBool::new(false),
+            heard_at: Mutex::new(Instant::now()),
+        }
+    }
+
     pub fn silence(&self) -> Duration {
         self.heard_at.lock().elapsed()
     }
@@ -77,11 +86,7 @@ impl Usage {
 impl Connection {
     pub fn open(dialer: Arc<Dialer>) -> Arc<Self> {
         let (sender, phase) = watch::channel(Phase::Connecting);
-        let usage = Arc::new(Usage {
-            append_sessions: AtomicUsize::new(0),
-            may_be_blocked: AtomicBool::new(false),
-            heard_at: Mutex::new(Instant::now()),
-        });
+        let usage = Arc::new(Usage::new());
         let connection = Arc::new(Self {
             phase,
             usage: usage.clone(),
@@ -135,7 +140,7 @@ impl Dialer {
         tokio::select! {
             biased;
             ended = connection => ended?,
-            () = keep_alive(pings, sender, phase, usage) => {}
+            () = keep_alive(pings, sender, phase, usage, self.append_timeout) => {}
             () = phase.closed() => {}
         }
         Err("the connection was closed".into())
@@ -172,6 +177,7 @@ async fn keep_alive(
     sender: SendRequest<Bytes>,
     phase: &watch::Sender<Phase>,
     usage: &Usage,
+    append_timeout: Duration,
 ) {
     loop {
         phase.send_replace(Phase::Ready(sender.clone()));
@@ -183,14 +189,11 @@ async fn keep_alive(
         }
         phase.send_replace(Phase::Slow);
         while timeout(PING_TIMEOUT, &mut pong).await.is_err() {
-            let has_sessions = usage.append_sessions.load(Relaxed) > 0;
-            if usage.silence().min(pinged_at.elapsed())
-                >= if has_sessions {
-                    SESSION_PING_TIMEOUT
-                } else {
-                    PING_TIMEOUT
-                }
-            {
+            let patience = match usage.append_sessions.load(Relaxed) {
+                0 => PING_TIMEOUT,
+                _ => append_timeout.saturating_add(SESSION_PING_MARGIN),
+            };
+            if usage.silence().min(pinged_at.elapsed()) >= patience {
                 return;
             }
         }
@@ -217,4 +220,43 @@ pub fn connector(ca: Option<PathBuf>) -> Result<TlsConnector, Error> {
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seconds until a connection whose peer reads nothing is given up. A response arrives each second until `heard_for`.
+    async fn given_up_after(sessions: usize, append_timeout: u64, heard_for: u64) -> u64 {
+        let (io, _peer) = tokio::io::duplex(1 << 16);
+        let (sender, mut connection) = h2::client::handshake(io).await.unwrap();
+        let (pings, usage, began) = (connection.ping_pong().unwrap(), Usage::new(), Instant::now());
+        tokio::spawn(connection);
+        usage.append_sessions.store(sessions, Relaxed);
+        let (phase, append_timeout) = (
+            watch::Sender::new(Phase::Connecting),
+            Duration::from_secs(append_timeout),
+        );
+        let responses = async {
+            for _ in 0..heard_for {
+                sleep(Duration::from_secs(1)).await;
+                *usage.heard_at.lock() = Instant::now();
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = responses => {}
+            () = keep_alive(pings, sender, &phase, &usage, append_timeout) => {}
+        }
+        began.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unanswered_ping_ends_a_silent_connection_but_outlasts_a_slowed_session() {
+        assert_eq!(given_up_after(0, 30, 0).await, 16);
+        assert_eq!(given_up_after(0, 30, 100).await, 112);
+        assert_eq!(given_up_after(1, 30, 0).await, 64);
+        assert_eq!(given_up_after(1, 300, 0).await, 340);
+    }
 }

@@ -56,6 +56,8 @@ pub struct ClusterOptions {
     pub ca: Option<PathBuf>,
     /// How long a member serves without its home.
     pub home_grace: Duration,
+    /// This node's, which is assumed for the other clusters too.
+    pub append_timeout: Duration,
     /// For the requests that this node forwards, to all clusters together.
     pub connections_max: usize,
     /// For tests: the length of the history of an account that this node founds.
@@ -67,6 +69,7 @@ impl Default for ClusterOptions {
         Self {
             ca: None,
             home_grace: Duration::from_secs(24 * 3600),
+            append_timeout: Duration::from_secs(30),
             connections_max: usize::MAX / 2,
             changes_kept: None,
         }
@@ -269,6 +272,7 @@ impl Clusters {
             ca: self.options.ca.clone(),
             // One client's share of the memory for responses holds over a hundred full windows.
             window: (self.memory.responses / 256).clamp(64 << 10, 1 << 20) as u32,
+            append_timeout: self.options.append_timeout,
             is_silent: AtomicBool::new(false),
         };
         let budget = Budget::new("forwarded requests", share, Duration::ZERO);

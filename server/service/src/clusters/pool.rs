@@ -20,6 +20,8 @@ use super::probe::Probe;
 
 /// A connection for clients that has had no request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than the time between a follower's heartbeats.
+const QUIET_MAX: Duration = Duration::from_secs(20);
 
 pub struct Pool {
     pub(super) dialer: Arc<Dialer>,
@@ -201,6 +203,14 @@ impl Pool {
         });
     }
 
+    /// For a proxy's own response: the connection may lead to the wrong place, or the client may have provoked it. So
+    /// the connection stays while it serves other requests, which would each keep a retired one open.
+    pub fn retire_unless_useful(&self, stream: &Stream) {
+        if stream.connection.streams() <= 1 || stream.usage().silence() >= QUIET_MAX {
+            self.retire(stream);
+        }
+    }
+
     pub(super) fn retire_all(&self) {
         self.lanes.lock().clear();
     }
@@ -242,6 +252,7 @@ fn retain(lanes: &mut BTreeMap<Lane, Vec<Pooled>>, mut keeps: impl FnMut(Lane, &
 mod tests {
     use std::sync::atomic::AtomicBool;
 
+    use futures::FutureExt;
     use millrace_server_base::env::Env;
     use millrace_server_base::memory::Client;
 
@@ -254,6 +265,7 @@ mod tests {
             env: Env::system(),
             ca: None,
             window: 0,
+            append_timeout: Duration::ZERO,
             is_silent: AtomicBool::new(false),
         };
         let budget = |size| Budget::new("test", size, Duration::ZERO);
@@ -276,6 +288,31 @@ mod tests {
         drop(open);
         pool.retire_all();
         assert_eq!(pool.connections.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxys_response_retires_no_connection_that_serves_others() {
+        let (pool, lane) = (pool(), Lane::Download(Client::Token(0)));
+        let is_pooled = || !pool.lanes.lock().is_empty();
+        let (follower, refused) = (pool.pick(lane).unwrap(), pool.pick(lane).unwrap());
+        pool.retire_unless_useful(&refused);
+        assert!(is_pooled());
+        *follower.usage().heard_at.lock() -= QUIET_MAX;
+        pool.retire_unless_useful(&refused);
+        assert!(!is_pooled());
+        pool.retire_unless_useful(&pool.pick(lane).unwrap());
+        assert!(!is_pooled());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_probes_end_only_the_requests_on_silent_connections() {
+        let pool = pool();
+        let [silent, heard] = [0, 1].map(|it| pool.pick(Lane::upload(Client::Token(it), None)).unwrap());
+        let is_given_up = |stream| pool.unresponsive(stream).now_or_never().is_some();
+        *silent.usage().heard_at.lock() -= QUIET_MAX;
+        assert!(!is_given_up(&silent));
+        pool.probe.misses.send_replace(u8::MAX);
+        assert!(is_given_up(&silent) && !is_given_up(&heard));
     }
 
     #[tokio::test]

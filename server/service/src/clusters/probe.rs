@@ -28,7 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Probe {
     start: Once,
     /// Failed probes since the cluster last answered anything.
-    misses: watch::Sender<u8>,
+    pub(super) misses: watch::Sender<u8>,
     /// All nodes of the cluster send [`ANSWER`].
     pub expects_mark: AtomicBool,
 }

@@ -1,0 +1,258 @@
+//! Two clusters whose link is unreliable or full. A proxy in front of the home plays the faults.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use futures::future::join_all;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use millrace_api::access::Scope;
+use millrace_server_service::clusters::PEER_PATH;
+use millrace_testkit::http_client;
+use millrace_testkit::wait::eventually;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tower::ServiceExt;
+
+use crate::cell::http_get;
+use crate::http::access_tokens::ROOT;
+use crate::http::support::TestNode;
+use crate::locations::{action, create_in, located, root, wait_until_refused};
+use crate::transport::*;
+
+#[derive(Default)]
+struct Faults {
+    /// Ends responses of unknown length normally after their first bytes, as HAProxy does when its node is killed.
+    ends_early: AtomicBool,
+    /// Refuses every this many revocations.
+    refuses_every: AtomicUsize,
+    revocations: AtomicUsize,
+    /// Refuses the member's polls, so that its mirror stays behind.
+    refuses_polls: AtomicBool,
+}
+
+struct Linked {
+    home: TestNode,
+    member: TestNode,
+    faults: Arc<Faults>,
+}
+
+async fn pass(
+    State((home, client, faults)): State<(SocketAddr, reqwest::Client, Arc<Faults>)>,
+    request: Request,
+) -> Response {
+    let (parts, body) = request.into_parts();
+    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+    let is_call =
+        |name: &str| parts.uri.path() == PEER_PATH && body.starts_with(format!("{{\"{name}\"").as_bytes());
+    let is_poll = is_call("poll");
+    if is_call("revoke")
+        && (faults.revocations.fetch_add(1, Relaxed) + 1).is_multiple_of(faults.refuses_every.load(Relaxed))
+    {
+        return StatusCode::BAD_GATEWAY.into_response();
+    }
+    let url = format!("http://{home}{}", parts.uri.path_and_query().unwrap());
+    let response = client
+        .request(parts.method, url)
+        .headers(parts.headers)
+        .body(body)
+        .send()
+        .await;
+    let (Ok(response), false) = (response, is_poll && faults.refuses_polls.load(Relaxed)) else {
+        return StatusCode::BAD_GATEWAY.into_response();
+    };
+    let is_cut = faults.ends_early.load(Relaxed) && !response.headers().contains_key("content-length");
+    let (status, headers) = (response.status(), response.headers().clone());
+    let chunks = response.bytes_stream().take(if is_cut { 1 } else { usize::MAX });
+    (status, headers, Body::from_stream(chunks)).into_response()
+}
+
+async fn linked() -> Linked {
+    let (home, member, faults) = (located("us"), located("eu"), Arc::<Faults>::default());
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let home_url = format!("http://{}", listener.local_addr().unwrap());
+    let client = http_client::builder().http2_prior_knowledge().build().unwrap();
+    let proxy = axum::Router::new()
+        .fallback(pass)
+        .with_state((home.addr, client, faults.clone()));
+    tokio::spawn(async move {
+        while let Ok((io, _)) = listener.accept().await {
+            let proxy = proxy.clone();
+            let service = service_fn(move |request| proxy.clone().oneshot(request));
+            tokio::spawn(
+                http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(io), service),
+            );
+        }
+    });
+    let add = json!({"action": "add", "location": "eu", "url": member.url(), "home_url": home_url});
+    let code = root(&home).ok(action(add)).await["code"].clone();
+    root(&member)
+        .ok(action(json!({"action": "join", "code": code, "confirm": true})))
+        .await;
+    Linked { home, member, faults }
+}
+
+/// Creates a Durable Streams stream of this many half mebibytes in the home, and returns the member's URL for it.
+async fn large_stream(home: &TestNode, member: &TestNode, halves: usize) -> (Caller, String) {
+    let (api, client) = (
+        root(home).new_basin(json!({})).await.on("large"),
+        http_client::new(),
+    );
+    let url = |node: &TestNode| format!("{}/b/{}/v1/stream/large", node.url(), api.basin);
+    for method in [Method::PUT].into_iter().chain(vec![Method::POST; halves - 1]) {
+        let request = client
+            .request(method, url(home))
+            .bearer_auth(ROOT)
+            .header("content-type", "text/plain");
+        let response = request.body("x".repeat(512 << 10)).send().await.unwrap();
+        response.error_for_status().unwrap();
+    }
+    (api.moved_to(member.addr), url(member))
+}
+
+#[tokio::test]
+async fn a_catch_up_read_that_a_proxy_ends_early_fails() {
+    let Linked { home, member, faults } = linked().await;
+    let (_, url) = large_stream(&home, &member, 24).await;
+    let read = async || {
+        http_client::new()
+            .get(&url)
+            .bearer_auth(ROOT)
+            .send()
+            .await?
+            .error_for_status()?
+            .bytes()
+            .await
+    };
+    let whole = read().await.unwrap();
+    assert!(whole.len() >= 1 << 20 && whole.iter().all(|it| *it == b'x'));
+    faults.ends_early.store(true, Relaxed);
+    assert!(read().await.is_err());
+}
+
+#[tokio::test]
+async fn a_backlog_of_revocations_reaches_the_home_over_an_unreliable_link() {
+    let Linked { home, member, faults } = linked().await;
+    faults.refuses_every.store(1, Relaxed);
+    let mut tokens = Vec::new();
+    for id in 0..6 {
+        let token = root(&member)
+            .issue(json!({"id": format!("t{id}"), "scope": Scope::all()}))
+            .await;
+        token.ok(Call::ListLocations).await;
+        tokens.push(token.moved_to(home.addr));
+    }
+    for id in 0..6 {
+        let path = format!("/v1/access-tokens/t{id}?local=true").leak();
+        root(&member)
+            .ok(Call::Http(Method::DELETE, path, Value::Null))
+            .await;
+    }
+    faults.refuses_every.store(3, Relaxed);
+    for token in &tokens {
+        wait_until_refused(token, "authn").await;
+    }
+}
+
+#[tokio::test]
+async fn a_stale_member_does_not_name_the_location_of_an_earlier_basin() {
+    let Linked { home, member, faults } = linked().await;
+    let (stale, current) = (root(&member), root(&member).moved_to(home.addr));
+    let current = current.in_basin(&stale.basin);
+    current.ok(create_in(&current, "us")).await;
+    stale.ok(Call::GetBasin).await;
+    faults.refuses_polls.store(true, Relaxed);
+    let third = located("ap");
+    crate::locations::join(&home, "ap", &third).await;
+    current.ok(Call::DeleteBasin).await;
+    eventually("the basin moves", async || {
+        current.call(create_in(&current, "ap")).await.is_ok()
+    })
+    .await;
+    let location = async || {
+        let request = http_client::new()
+            .post(format!("{}/v1/basins", member.url()))
+            .bearer_auth(ROOT);
+        let response = request
+            .json(&json!({"basin": stale.basin, "location": "eu"}))
+            .send()
+            .await;
+        response.unwrap().json::<Value>().await.unwrap()["location"].clone()
+    };
+    assert_eq!(location().await, Value::Null);
+    faults.refuses_polls.store(false, Relaxed);
+    eventually("it names the new location", async || location().await == "ap").await;
+}
+
+async fn metric(node: &TestNode, prefix: &str) -> usize {
+    let (_, metrics) = http_get(node.addr, "/metrics", Some(ROOT)).await;
+    let values = metrics.lines().filter(|it| it.starts_with(prefix));
+    values
+        .map(|it| it.rsplit(' ').next().unwrap().parse::<usize>().unwrap())
+        .sum()
+}
+
+#[tokio::test]
+async fn stalled_readers_past_their_share_are_cut_without_reading_again() {
+    const READERS: usize = 160;
+    for builder in [
+        http_client::builder()
+            .http2_prior_knowledge()
+            .http2_initial_stream_window_size(1024),
+        http_client::builder().http1_only(),
+    ] {
+        let (home, member, client) = (located("us"), located("eu"), builder.build().unwrap());
+        crate::locations::join(&home, "eu", &member).await;
+        let (api, _) = large_stream(&home, &member, 24).await;
+        let url = format!("{}/v1/streams/large/records?seq_num=0", member.url());
+        let mut stalled = Vec::new();
+        for _ in 0..READERS {
+            let request = client.get(&url).bearer_auth(ROOT).header("s2-basin", &api.basin);
+            let response = request.header("content-type", "s2s/proto").send().await;
+            stalled.push(response.unwrap().error_for_status().unwrap());
+        }
+        eventually("the owner serves fewer of them", async || {
+            (1..READERS).contains(&metric(&home, "millrace_sessions{").await)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_token_that_fills_its_share_of_the_forwarding_memory_leaves_room_for_another() {
+    let (home, member) = (located("us"), located("eu"));
+    crate::locations::join(&home, "eu", &member).await;
+    let api = root(&member)
+        .new_basin(json!({}))
+        .await
+        .new_stream(json!({}))
+        .await;
+    let greedy = api
+        .issue(json!({"id": "greedy", "scope": Scope::all()}))
+        .await
+        .over(Transport::S2sHttp2);
+    let greedy = greedy.with(|it| it.options.headers = vec![("x-padding", "x".repeat(12_000))]);
+    let mut followers = Vec::new();
+    let refusal = 'fill: loop {
+        assert!(followers.len() < 5000, "no limit");
+        let fresh = greedy.moved_to(member.addr);
+        for opened in join_all((0..50).map(|_| fresh.follow(""))).await {
+            match opened {
+                Ok(follower) => followers.push(follower),
+                Err(refusal) => break 'fill refusal,
+            }
+        }
+    };
+    assert!(
+        format!("{refusal:?}").contains("forwarded requests"),
+        "{refusal:?}"
+    );
+    api.write(&["x"]).await;
+}
