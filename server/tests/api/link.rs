@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use futures::StreamExt;
 use futures::future::join_all;
+use futures::{FutureExt, StreamExt};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -19,6 +20,7 @@ use millrace_testkit::http_client;
 use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 use tower::ServiceExt;
 
 use crate::cell::http_get;
@@ -36,6 +38,9 @@ struct Faults {
     revocations: AtomicUsize,
     /// Refuses the member's polls, so that its mirror stays behind.
     refuses_polls: AtomicBool,
+    /// Answers everything with 404, like a proxy that no longer knows the name.
+    is_misrouted: AtomicBool,
+    connections: AtomicUsize,
 }
 
 struct Linked {
@@ -52,6 +57,9 @@ async fn pass(
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
     let is_call =
         |name: &str| parts.uri.path() == PEER_PATH && body.starts_with(format!("{{\"{name}\"").as_bytes());
+    if faults.is_misrouted.load(Relaxed) || parts.uri.path().contains("provoking") {
+        return StatusCode::NOT_FOUND.into_response();
+    }
     let is_poll = is_call("poll");
     if is_call("revoke")
         && (faults.revocations.fetch_add(1, Relaxed) + 1).is_multiple_of(faults.refuses_every.load(Relaxed))
@@ -82,8 +90,10 @@ async fn linked() -> Linked {
     let proxy = axum::Router::new()
         .fallback(pass)
         .with_state((home.addr, client, faults.clone()));
+    let counted = faults.clone();
     tokio::spawn(async move {
         while let Ok((io, _)) = listener.accept().await {
+            counted.connections.fetch_add(1, Relaxed);
             let proxy = proxy.clone();
             let service = service_fn(move |request| proxy.clone().oneshot(request));
             tokio::spawn(
@@ -99,19 +109,19 @@ async fn linked() -> Linked {
     Linked { home, member, faults }
 }
 
-/// Creates a Durable Streams stream of this many half mebibytes in the home, and returns the member's URL for it.
-async fn large_stream(home: &TestNode, member: &TestNode, halves: usize) -> (Caller, String) {
+/// Creates a Durable Streams stream of 12 MiB in the home, and returns the member's URL for it.
+async fn large_stream(home: &TestNode, member: &TestNode) -> (Caller, String) {
     let (api, client) = (
         root(home).new_basin(json!({})).await.on("large"),
         http_client::new(),
     );
     let url = |node: &TestNode| format!("{}/b/{}/v1/stream/large", node.url(), api.basin);
-    for method in [Method::PUT].into_iter().chain(vec![Method::POST; halves - 1]) {
+    for method in [Method::PUT].into_iter().chain(vec![Method::POST; 5]) {
         let request = client
             .request(method, url(home))
             .bearer_auth(ROOT)
-            .header("content-type", "text/plain");
-        let response = request.body("x".repeat(512 << 10)).send().await.unwrap();
+            .header("content-type", "application/octet-stream");
+        let response = request.body("x".repeat(2 << 20)).send().await.unwrap();
         response.error_for_status().unwrap();
     }
     (api.moved_to(member.addr), url(member))
@@ -120,21 +130,44 @@ async fn large_stream(home: &TestNode, member: &TestNode, halves: usize) -> (Cal
 #[tokio::test]
 async fn a_catch_up_read_that_a_proxy_ends_early_fails() {
     let Linked { home, member, faults } = linked().await;
-    let (_, url) = large_stream(&home, &member, 24).await;
-    let read = async || {
-        http_client::new()
-            .get(&url)
+    let (_, url) = large_stream(&home, &member).await;
+    let read = async |query| {
+        let response = http_client::new()
+            .get(format!("{url}{query}"))
             .bearer_auth(ROOT)
             .send()
-            .await?
-            .error_for_status()?
-            .bytes()
-            .await
+            .await?;
+        response.error_for_status()?.bytes().await
     };
-    let whole = read().await.unwrap();
-    assert!(whole.len() >= 1 << 20 && whole.iter().all(|it| *it == b'x'));
-    faults.ends_early.store(true, Relaxed);
-    assert!(read().await.is_err());
+    for query in ["", "?offset=-1&live=long-poll"] {
+        faults.ends_early.store(false, Relaxed);
+        assert!(read(query).await.unwrap() == vec![b'x'; 12 << 20], "{query}");
+        faults.ends_early.store(true, Relaxed);
+        assert!(read(query).await.is_err(), "{query}");
+    }
+}
+
+#[tokio::test]
+async fn a_proxys_answer_retires_a_connection_only_if_the_client_did_not_provoke_it() {
+    let Linked { home, member, faults } = linked().await;
+    let api = root(&home)
+        .new_basin(json!({}))
+        .await
+        .new_stream(json!({}))
+        .await
+        .moved_to(member.addr);
+    let _follower = api.over(Transport::Sse).follow("").await.unwrap();
+    let new_connections = async |api: &Caller| {
+        let before = faults.connections.load(Relaxed);
+        for _ in 0..10 {
+            api.refuses(Call::GetStream, "unavailable").await;
+        }
+        faults.connections.load(Relaxed) - before
+    };
+    // The probe's connection may be new too.
+    assert!(new_connections(&api.on("provoking")).await <= 1);
+    faults.is_misrouted.store(true, Relaxed);
+    assert!(new_connections(&api).await >= 9);
 }
 
 #[tokio::test]
@@ -210,7 +243,7 @@ async fn stalled_readers_past_their_share_are_cut_without_reading_again() {
     ] {
         let (home, member, client) = (located("us"), located("eu"), builder.build().unwrap());
         crate::locations::join(&home, "eu", &member).await;
-        let (api, _) = large_stream(&home, &member, 24).await;
+        let (api, _) = large_stream(&home, &member).await;
         let url = format!("{}/v1/streams/large/records?seq_num=0", member.url());
         let mut stalled = Vec::new();
         for _ in 0..READERS {
@@ -218,8 +251,13 @@ async fn stalled_readers_past_their_share_are_cut_without_reading_again() {
             let response = request.header("content-type", "s2s/proto").send().await;
             stalled.push(response.unwrap().error_for_status().unwrap());
         }
-        eventually("the owner serves fewer of them", async || {
-            (1..READERS).contains(&metric(&home, "millrace_sessions{").await)
+        // Twice, because the listener's deadline for stalled clients ends all sessions within a moment.
+        let is_exact = async || {
+            let cuts = metric(&member, "millrace_client_memory_refusals_total{").await;
+            cuts > 0 && cuts + metric(&home, "millrace_sessions{").await == READERS
+        };
+        eventually("each cut ends a session of the owner", async || {
+            is_exact().await && sleep(Duration::from_millis(300)).then(|()| is_exact()).await
         })
         .await;
     }

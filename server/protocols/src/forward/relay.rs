@@ -294,7 +294,7 @@ impl Relay {
                 return Err(not_applied(format!("location {} is busy", self.location)));
             }
             Ok(response) if !self.pool.note_response(&response) => {
-                self.pool.retire_unless_useful(stream);
+                self.pool.retire_if_misrouted(stream).await;
                 return Err(self.lost(format!("its proxy returned HTTP {}", response.status())));
             }
             response => response.map_err(|error| self.lost(error))?.into_parts(),
@@ -307,6 +307,10 @@ impl Relay {
         let has_end_mark = caching
             .map(|it| parts.headers.insert(header::CACHE_CONTROL, it))
             .is_some();
+        if has_end_mark {
+            // A buffering proxy may have added it, with the mark's bytes.
+            parts.headers.remove(header::CONTENT_LENGTH);
+        }
         let length = parts.headers.get(header::CONTENT_LENGTH);
         let is_event_stream = length.is_none()
             && parts

@@ -177,16 +177,13 @@ fn shape(parts: &Parts) -> Shape {
 /// That of a successful response.
 fn framing(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Framing> {
     if durable::is_route(uri.path()) {
-        let live = uri
-            .query()
-            .unwrap_or_default()
-            .split('&')
-            .find_map(|pair| pair.strip_prefix("live="));
-        return match live {
-            _ if method != Method::GET => None,
-            Some(mode) => (mode == "sse").then_some(Framing::DurableEvents),
-            None => Some(Framing::Content),
+        // A long poll can also continue as a catch-up read.
+        let framing = if durable::asks_for_events(uri) {
+            Framing::DurableEvents
+        } else {
+            Framing::Content
         };
+        return (method == Method::GET).then_some(framing);
     }
     if routes::stream_of_records(uri.path()).is_some() && media::content_type(headers) == ContentType::S2s {
         return (method != Method::HEAD).then_some(Framing::S2s);

@@ -154,10 +154,7 @@ pub(super) fn stream_of_records(path: &str) -> Option<&str> {
 /// refuses. `unary` is the protocol of a request that is not a session.
 pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Action, Protocol)> {
     if durable::is_route(request.uri().path()) {
-        let is_sse = request
-            .uri()
-            .query()
-            .is_some_and(|query| query.split('&').any(|pair| pair == "live=sse"));
+        let is_sse = durable::asks_for_events(request.uri());
         return match *request.method() {
             Method::POST => Some((Action::Unary(Append), unary)),
             Method::GET => Some((Action::ReadSession, if is_sse { Protocol::Sse } else { unary })),

@@ -20,8 +20,6 @@ use super::probe::Probe;
 
 /// A connection for clients that has had no request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer than the time between a follower's heartbeats.
-const QUIET_MAX: Duration = Duration::from_secs(20);
 
 pub struct Pool {
     pub(super) dialer: Arc<Dialer>,
@@ -112,10 +110,7 @@ impl Pool {
         mut head: Request<()>,
         is_complete: bool,
     ) -> Result<OpenRequest, Unsent> {
-        let path = head.uri().path_and_query().map_or("/", |it| it.as_str());
-        let uri = Uri::try_from(format!("{}{path}", self.dialer.url));
-        *head.uri_mut() = uri.map_err(|error| Unsent::Unreachable(error.to_string()))?;
-        *head.version_mut() = Version::HTTP_2;
+        self.address(&mut head)?;
         // Each connection of a stopping node can fail once.
         let mut new_ones = 0;
         while new_ones < 2 {
@@ -148,6 +143,23 @@ impl Pool {
             self.retire(&stream);
         }
         Err(Unsent::Unreachable("its connections keep closing".into()))
+    }
+
+    /// Sends a request without a body on another request's connection. `None` if that takes no more.
+    pub(super) fn send_beside(&self, stream: &Stream, mut head: Request<()>) -> Option<ResponseFuture> {
+        self.address(&mut head).ok()?;
+        let Phase::Ready(mut sender) = stream.connection.phase.borrow().clone() else {
+            return None;
+        };
+        Some(sender.send_request(head, true).ok()?.0)
+    }
+
+    fn address(&self, head: &mut Request<()>) -> Result<(), Unsent> {
+        let path = head.uri().path_and_query().map_or("/", |it| it.as_str());
+        let uri = Uri::try_from(format!("{}{path}", self.dialer.url));
+        *head.uri_mut() = uri.map_err(|error| Unsent::Unreachable(error.to_string()))?;
+        *head.version_mut() = Version::HTTP_2;
+        Ok(())
     }
 
     fn pick(&self, lane: Lane) -> Result<Stream, Unsent> {
@@ -201,14 +213,6 @@ impl Pool {
         retain(&mut self.lanes.lock(), |_, it| {
             !Arc::ptr_eq(&it.connection, &stream.connection)
         });
-    }
-
-    /// For a proxy's own response: the connection may lead to the wrong place, or the client may have provoked it. So
-    /// the connection stays while it serves other requests, which would each keep a retired one open.
-    pub fn retire_unless_useful(&self, stream: &Stream) {
-        if stream.connection.streams() <= 1 || stream.usage().silence() >= QUIET_MAX {
-            self.retire(stream);
-        }
     }
 
     pub(super) fn retire_all(&self) {
@@ -291,25 +295,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_proxys_response_retires_no_connection_that_serves_others() {
-        let (pool, lane) = (pool(), Lane::Download(Client::Token(0)));
-        let is_pooled = || !pool.lanes.lock().is_empty();
-        let (follower, refused) = (pool.pick(lane).unwrap(), pool.pick(lane).unwrap());
-        pool.retire_unless_useful(&refused);
-        assert!(is_pooled());
-        *follower.usage().heard_at.lock() -= QUIET_MAX;
-        pool.retire_unless_useful(&refused);
-        assert!(!is_pooled());
-        pool.retire_unless_useful(&pool.pick(lane).unwrap());
-        assert!(!is_pooled());
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn failed_probes_end_only_the_requests_on_silent_connections() {
         let pool = pool();
         let [silent, heard] = [0, 1].map(|it| pool.pick(Lane::upload(Client::Token(it), None)).unwrap());
         let is_given_up = |stream| pool.unresponsive(stream).now_or_never().is_some();
-        *silent.usage().heard_at.lock() -= QUIET_MAX;
+        *silent.usage().heard_at.lock() -= IDLE_TIMEOUT;
         assert!(!is_given_up(&silent));
         pool.probe.misses.send_replace(u8::MAX);
         assert!(is_given_up(&silent) && !is_given_up(&heard));

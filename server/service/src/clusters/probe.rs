@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::CONNECT_TIMEOUT;
-use super::{Lane, Pool, Stream};
+use super::{Lane, PEER_PATH, Pool, Stream};
 
 /// The listener adds this header to every response, since a cache can hand any of them to another cluster.
 pub const ANSWER: (HeaderName, HeaderValue) = (
@@ -72,6 +72,16 @@ impl Pool {
             self.probe.reset();
         }
         is_own
+    }
+
+    /// Call it after a proxy has answered. The connection may lead to the wrong place, or the client may have provoked the
+    /// answer. Other clients share the connection, so a request of this node's own decides.
+    pub async fn retire_if_misrouted(&self, stream: &Stream) {
+        let head = Request::head(PEER_PATH).body(()).expect("it is a path");
+        let response = async { self.send_beside(stream, head)?.await.ok() };
+        if !matches!(timeout(TIMEOUT, response).await, Ok(Some(it)) if self.note_response(&it)) {
+            self.retire(stream);
+        }
     }
 
     /// Whether the probe has failed. `None` if it shows nothing.

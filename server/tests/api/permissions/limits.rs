@@ -173,9 +173,13 @@ async fn the_headers_of_every_request_count_against_its_share_of_memory() {
     }
     check_all(&trials, 8, async |_, trial| {
         // A forwarder answers these itself, and the owner's share is full first.
-        if crate::cell::is_forwarded()
-            && ["node metrics", "the cell overview"].contains(&trial.world.row.name)
-        {
+        let own = [
+            "node metrics",
+            "the cell overview",
+            "ask whether imports work",
+            "the clusters of the account",
+        ];
+        if crate::cell::is_forwarded() && own.contains(&trial.world.row.name) {
             return;
         }
         expect(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Query;
-use axum::http::{StatusCode, Version, header};
+use axum::http::{StatusCode, Uri, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
 use millrace_api::durable::Offset;
@@ -47,6 +47,10 @@ struct ReadQuery {
 enum Live {
     LongPoll,
     Sse,
+}
+
+pub(crate) fn asks_for_events(uri: &Uri) -> bool {
+    uri.query().is_some() && Query::<ReadQuery>::try_from_uri(uri).is_ok_and(|it| it.live == Some(Live::Sse))
 }
 
 pub(super) async fn respond(request: &StreamRequest) -> Result<Response, Failure> {
