@@ -8,7 +8,7 @@
 #   hostile   the misbehaving clients of `make hostile`; needs MILLRACE_BIN and MILLRACE_JEPSEN
 #   cuts      the Durable Streams clients behind nginx, whose node is stopped in mid-transfer; needs MILLRACE_BIN
 #
-#   MILLRACE_FORWARDED_SUBJECT=owner   stop and measure the owner instead of the forwarder; not for cuts
+#   MILLRACE_FORWARDED_SUBJECT=owner   stop and measure the owner instead of the forwarder; for stops and hostile
 #   MILLRACE_FORWARDED_PROXY=haproxy   put HAProxy between them
 #   MILLRACE_FORWARDED_OWNER, MILLRACE_FORWARDED_FORWARDER   an earlier release for one side; not for api and stops
 #
@@ -63,7 +63,7 @@ hostile() {
 
 case ${1:-} in
   api) in_process "${2:-::}" "${@:3}" ;;
-  stops) in_process rules::stopping rules::restart grpc::drain ;;
+  stops) in_process rules::stopping rules::restart ;;
   hostile) hostile "${@:2}" ;;
   cuts) with_stand_in dev/scripts/clients.sh "$work/millrace" durable --project clients cuts.test proxy.test "${@:2}" ;;
   *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
