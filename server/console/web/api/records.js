@@ -65,17 +65,18 @@ export async function tailOf(ref, signal) {
 }
 
 /**
- * The content type for a token that cannot list streams, from an empty Durable Streams read. That protocol reports
- * "none" as `application/octet-stream`. A failure is left for the read of the records to report.
+ * The content type and whether the stream is closed, from an empty Durable Streams read, for a token that cannot list
+ * them. That protocol reports no type as `application/octet-stream`. A failure is left for the read of the records.
  * @param {StreamRef} ref
  * @param {AbortSignal} leave
  */
-export async function contentTypeOf(ref, leave) {
+export async function peek(ref, leave) {
   const signal = AbortSignal.any([leave, AbortSignal.timeout(TIMEOUT_MS)]);
   const call = { headers: { "s2-encryption-key": keyOf(ref) }, query: { offset: "now" }, signal, needs: "read" };
   const response = await send(`../b/${segment(ref.basin)}/v1/stream/${segment(ref.stream)}`, call).catch(() => null);
   const type = response?.headers.get("content-type");
-  return type && type !== "application/octet-stream" ? type : undefined;
+  const closed = response?.headers.get("stream-closed") === "true";
+  return { type: type && type !== "application/octet-stream" ? type : undefined, closed };
 }
 
 /**

@@ -9,6 +9,8 @@ export const MAX_BYTES = 8 << 20;
 export const ROW_LIMITS = { page: 100n, records: MAX_RECORDS, bytes: MAX_BYTES };
 /** @type {Limits} A record of model output is about a word. Bodies are drawn whole, so fewer bytes are kept. */
 export const TEXT_LIMITS = { page: 10_000n, records: 10_000, bytes: 512 << 10 };
+/** @type {Limits} Only one field is drawn, and the JSON around a word can take a kilobyte. */
+export const FIELD_LIMITS = { ...TEXT_LIMITS, bytes: 4 << 20 };
 /** A UTF-8 character can begin this many records before the one in which it ends. */
 export const LEAD_RECORDS = 3;
 

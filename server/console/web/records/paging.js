@@ -70,17 +70,20 @@ export async function readPage(ref, query, limits, signal) {
 }
 
 /**
- * Reads the records before a page in which its first character begins. Usually there are none.
+ * Reads the records before a page in which its first character begins, or its first line of JSON. Usually there are none.
  * @param {StreamRef} ref
  * @param {StreamRecord | undefined} first
+ * @param {boolean} json
  * @param {AbortSignal} signal
  */
-export async function readLead(ref, first, signal) {
+export async function readLead(ref, first, json, signal) {
   const startsCharacter = (/** @type {number} */ byte) => byte >> 6 !== 0b10;
+  const starts = (/** @type {string} */ body) =>
+    json ? /^(data: |event: |\{"|\[[{"])/.test(atob(body.slice(0, 12))) : headOf(body, 1).some(startsCharacter);
   /** @type {StreamRecord[]} */
   const lead = [];
   let record = first;
-  while (record && lead.length < LEAD_RECORDS && !headOf(record.body, 1).some(startsCharacter)) {
+  while (record && lead.length < LEAD_RECORDS && !starts(record.body)) {
     record = await recordBefore(ref, record.seq, signal);
     if (record) lead.unshift(record);
   }

@@ -29,7 +29,8 @@ export class RecordSearch {
   #ref;
   #leave;
   #choose;
-  #joined = false;
+  /** @type {string | undefined} The joined field, unless each record is searched by itself. */
+  #field;
   #task = new AbortController();
   /** @type {HTMLDialogElement | undefined} */
   #dialog;
@@ -49,11 +50,11 @@ export class RecordSearch {
     this.#choose = choose;
   }
 
-  /** Chooses between searching the joined text and each record. A change discards the results. @param {boolean} joined */
-  setJoined(joined) {
-    this.#text.placeholder = joined ? "Text, also across records" : "Text in a body or header";
-    if (joined === this.#joined) return;
-    this.#joined = joined;
+  /** Chooses between a field's joined text and each record. A change discards the results. @param {string | undefined} field */
+  setJoined(field) {
+    this.#text.placeholder = field ? "Text, also across records" : "Text in a body or header";
+    if (field === this.#field) return;
+    this.#field = field;
     this.#focus = this.#text;
     const started = !this.#progress.element.hidden;
     this.#progress.element.hidden = true;
@@ -77,7 +78,8 @@ export class RecordSearch {
 
   #start() {
     fill(this.#hits);
-    const find = (this.#joined ? joinedFinder : recordFinder)(this.#text.value, this.#matchCase.box.checked);
+    const [text, matchCase] = [this.#text.value, this.#matchCase.box.checked];
+    const find = this.#field ? joinedFinder(text, matchCase, this.#field) : recordFinder(text, matchCase);
     void this.#run({ scan: new Scan(this.#ref), find, found: 0 });
   }
 

@@ -3,26 +3,32 @@
 /** @import { Hit } from "./match.js" */
 
 import { ApiError, hasCode } from "../api/errors.js";
-import { contentTypeOf, recordBefore } from "../api/records.js";
+import { peek, recordBefore } from "../api/records.js";
 import { describeStream } from "../api/resources.js";
 import { keyOf, setKey } from "../api/session.js";
 import { setQuery } from "../app/location.js";
 import { firstCommands } from "../basins/first-commands.js";
 import { expiryText, retentionText, watchedText } from "../config/fields.js";
 import { capitalize, localMinute } from "../text/format.js";
-import { empty, facts, muted, named } from "../ui/blocks.js";
+import { empty, facts, muted, named, row } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
+import { copyButton } from "../ui/copy.js";
 import { fill, h } from "../ui/dom.js";
 import { failure } from "../ui/notice.js";
+import { TEXT_LIMITS } from "./buffer.js";
 import { commandName } from "./content.js";
 import { followControl, positionForm } from "./controls.js";
 import { FORMATS, formatOfContent, formatOfType } from "./format.js";
+import { ANSWER, detectAnswer, WHOLE } from "./joined/field.js";
+import { fieldPicker } from "./joined/picker.js";
 import { JoinedText } from "./joined/view.js";
 import { keyBar } from "./key.js";
 import { RecordList } from "./list.js";
 import { liveTail } from "./live.js";
 import { readLead, readPage } from "./paging.js";
 import { RecordSearch } from "./search.js";
+
+/** @typedef {"open" | "closed" | "watch"} StreamState */
 
 /** Records shown before a match in joined text. Fewer than a page of rows, so that the other formats show it too. */
 const BEFORE_MATCH = 50n;
@@ -39,13 +45,23 @@ function storageText(inEffect, configured) {
 export class RecordViewer {
   #ref;
   #view;
-  #onWritable;
+  #onState;
   /** @type {RecordList | JoinedText} */
   #list = new RecordList("text", () => this.#pause());
   #formats = segmented("Format", FORMATS, "", (format) => {
     setQuery(this.#view, { format });
-    if (this.#setFormat(format)) void this.#load();
+    if (!this.#setFormat(format)) return;
+    // A joined page is longer, so it may reach an answer that a page of rows did not.
+    this.#library ??= undefined;
+    void this.#load();
   });
+  #picker = fieldPicker((field) => {
+    setQuery(this.#view, { format: "joined", field });
+    void this.#load();
+  });
+  #copy = copyButton("joined text", () => (this.#list instanceof JoinedText ? this.#list.text : ""));
+  /** @type {string | null | undefined} The source of the stream's answer, or null if it has none. Paging keeps it. */
+  #library;
   /** Ends the current load or live tail. */
   #task = new AbortController();
   /** @type {"loading" | "page" | "following" | "paused" | "failed"} */
@@ -68,11 +84,12 @@ export class RecordViewer {
   #newer = button("Newer", () => this.#jump({ seq: this.#next }));
   summary = h("div", { class: "summary" });
 
-  /** @param {StreamRef} ref @param {View} view @param {(writable: boolean) => void} onWritable */
-  constructor(ref, view, onWritable) {
+  /** @param {StreamRef} ref @param {View} view @param {(state: StreamState) => void} onState */
+  constructor(ref, view, onState) {
     this.#ref = ref;
     this.#view = view;
-    this.#onWritable = onWritable;
+    this.#onState = onState;
+    this.#copy.hidden = true;
     const position = positionForm(
       view.query,
       (to) => this.#jump(to),
@@ -84,13 +101,14 @@ export class RecordViewer {
       "section",
       { class: "card viewer" },
       h("div", { class: "toolbar" }, this.#live.element, this.#formats, position),
+      this.#picker.element,
       this.#key,
       this.#problem,
       this.#list.element,
       h(
         "div",
         { class: "toolbar foot" },
-        this.#extent,
+        row(this.#extent, this.#copy),
         h("div", { class: "joined" }, oldest, this.#older, this.#newer, latest),
       ),
     );
@@ -104,12 +122,14 @@ export class RecordViewer {
 
   search() {
     this.#search ??= new RecordSearch(this.#ref, this.#view.signal, (hit) => this.#showMatch(hit));
-    this.#search.setJoined(this.#list instanceof JoinedText);
+    this.#search.setJoined(this.#joinedField);
     this.#search.open();
   }
 
   /** @param {Hit} hit */
   async #showMatch(hit) {
+    // Detecting an answer now would change the format that the match belongs to.
+    this.#library ??= null;
     const earlier = hit.seq > BEFORE_MATCH ? hit.seq - BEFORE_MATCH : 0n;
     // Large records can fill the page before it reaches the match.
     for (const seq of hit.range ? [earlier, hit.seq] : [hit.seq]) {
@@ -125,27 +145,48 @@ export class RecordViewer {
     return Object.keys(FORMATS).find((name) => name === this.#view.query.get("format"));
   }
 
+  /** The field to join: the user's choice, or else the answer if there is one. */
+  get #field() {
+    const chosen = this.#view.query.get("field") ?? "";
+    if (chosen === WHOLE || chosen === ANSWER || chosen.startsWith(".")) return chosen;
+    return this.#library ? ANSWER : WHOLE;
+  }
+
+  /** The field that is shown, unless the records are listed. */
+  get #joinedField() {
+    return this.#list instanceof JoinedText ? this.#list.field : undefined;
+  }
+
   /** Returns whether the records have to be loaded again. @param {string} format */
   #setFormat(format) {
     for (const radio of this.#formats.querySelectorAll("input")) radio.checked = radio.value === format;
-    const [old, joined] = [this.#list, format === "joined"];
-    if (old instanceof RecordList && !joined) old.setFormat(format);
-    if (joined === old instanceof JoinedText) return false;
+    const [old, field] = [this.#list, format === "joined" ? this.#field : undefined];
+    if (old instanceof RecordList && !field) old.setFormat(format);
+    if (field === this.#joinedField) return false;
+    if (!field) this.#picker.element.hidden = true;
     const pause = () => this.#pause();
-    this.#list = joined ? new JoinedText(pause) : new RecordList(format, pause);
+    this.#list = field ? new JoinedText(field, pause) : new RecordList(format, pause);
     this.#list.element.ariaBusy = "true";
     old.element.replaceWith(this.#list.element);
-    this.#search?.setJoined(joined);
+    this.#search?.setJoined(field);
     return true;
   }
 
   /** Reads the selected page in the format that suits it. @param {string | undefined} type @param {AbortSignal} signal */
   async #readPage(type, signal) {
-    const format = () => this.#chosenFormat ?? formatOfType(type);
+    const format = () => this.#chosenFormat ?? (this.#field === WHOLE ? formatOfType(type) : "joined");
+    const read = () => readPage(this.#ref, this.#view.query, this.#list.limits, signal);
     this.#setFormat(format() ?? "text");
-    const page = await readPage(this.#ref, this.#view.query, this.#list.limits, signal);
-    const lead = this.#list instanceof JoinedText ? await readLead(this.#ref, page.records[0], signal) : [];
+    let page = await read();
     signal.throwIfAborted();
+    if (this.#library === undefined && page.records.length > 0) {
+      this.#library = detectAnswer(page.records);
+      if (this.#setFormat(format() ?? "text")) page = await read();
+    }
+    const field = this.#joinedField;
+    const lead = field ? await readLead(this.#ref, page.records[0], field !== WHOLE, signal) : [];
+    signal.throwIfAborted();
+    if (field) this.#picker.show(field, this.#library, page.records);
     if (!format()) this.#setFormat(formatOfContent(page.records));
     return { ...page, lead };
   }
@@ -202,12 +243,17 @@ export class RecordViewer {
   /** Shows what is known of the stream. @param {AbortSignal} signal */
   async #describe(signal) {
     const { info, config } = await describeStream(this.#ref, signal, { summary: "true" });
-    const type = info ? info.content_type : await contentTypeOf(this.#ref, signal);
+    const peeked = info?.summary ? undefined : await peek(this.#ref, signal);
+    const [type, closed] = [info ? info.content_type : peeked?.type, info?.summary?.closed ?? peeked?.closed];
     signal.throwIfAborted();
-    if (this.#createdAt && this.#createdAt !== info?.created_at) this.#search = undefined;
+    if (this.#createdAt && this.#createdAt !== info?.created_at) {
+      this.#search = undefined;
+      this.#library = undefined;
+    }
     this.#createdAt = info?.created_at;
     const writable = !info?.watch;
-    this.#onWritable(writable);
+    if (writable) this.#onState(closed ? "closed" : "open");
+    else this.#onState("watch");
     fill(
       this.summary,
       facts({
@@ -225,7 +271,7 @@ export class RecordViewer {
     if (info && !info.cipher) setKey(this.#ref, null);
     const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
     this.#offerKey(encrypted);
-    return { encrypted, closed: info?.summary?.closed, type, writable };
+    return { encrypted, closed, type, writable };
   }
 
   /** @param {boolean} offer */
@@ -296,6 +342,8 @@ export class RecordViewer {
         this.#next = cursor.next;
         this.#list.extend(fresh);
         this.#updatePager();
+        if (this.#joinedField) this.#picker.extend(fresh.records);
+        if (this.#answerBegins(fresh.records)) void this.#load();
       });
       if (signal.aborted) return;
       this.#mode = "page";
@@ -309,7 +357,16 @@ export class RecordViewer {
     }
   }
 
+  /** Notices an answer in a new stream that was opened before the first word. @param {StreamRecord[]} fresh */
+  #answerBegins(fresh) {
+    if (this.#library || this.#view.query.has("field") || (this.#chosenFormat ?? "joined") !== "joined") return false;
+    if (this.#next > TEXT_LIMITS.page || !detectAnswer(fresh)) return false;
+    this.#library = detectAnswer(this.#list.records);
+    return this.#library !== null;
+  }
+
   #showClosed() {
+    this.#onState("closed");
     this.#live.show("Closed", "This stream has ended.");
   }
 
@@ -327,6 +384,7 @@ export class RecordViewer {
     const [first] = this.#list.records;
     const ready = this.#mode !== "loading" && this.#mode !== "failed";
     this.#list.element.ariaBusy = this.#mode === "loading" ? "true" : null;
+    this.#copy.hidden = !(first && this.#joinedField);
     enable(this.#older, ready && first !== undefined && first.seq > 0n && !first.afterGap);
     enable(this.#newer, this.#mode === "paused" || (this.#mode === "page" && this.#next < this.#tail));
     fill(this.#extent, first && `Records ${first.seq} to ${this.#list.records.at(-1)?.seq}`);

@@ -14,6 +14,7 @@ import { formDialog } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 import { listing } from "../ui/listing.js";
 import { region } from "../ui/region.js";
+import { latestStreams, MAX_SORTED } from "./latest.js";
 
 /** @param {string} basin */
 export function createStreamDialog(basin) {
@@ -71,6 +72,7 @@ export function streamList(basin, view) {
   return listing(view, {
     noun: "stream",
     list: (query, signal) => listStreams(basin, { ...query, summary: "true" }, signal),
+    latest: { max: MAX_SORTED, list: (prefix, signal) => latestStreams(basin, prefix, signal) },
     name: (stream) => stream.name,
     columns: resourceColumns(
       "stream",

@@ -1,5 +1,6 @@
 /** @import { StreamRef } from "../api/types.js" */
 /** @import { View } from "../app/location.js" */
+/** @import { StreamState } from "../records/viewer.js" */
 import { configureStream, deleteStream, describeStream, streamConfig } from "../api/resources.js";
 import { setKey } from "../api/session.js";
 import { go, href, streamHref } from "../app/location.js";
@@ -64,17 +65,29 @@ export function streamPage(ref, tab, view) {
     toast(message);
     viewer.showAppended();
   };
+  const closed = (/** @type {string} */ message) => {
+    search.focus();
+    offerWrites("closed");
+    done(message);
+  };
+  const search = button("Search", () => viewer.search(), { icon: "search" });
+  const trim = button("Trim", () => trimDialog(ref, done));
   const writes = [
     button("Fence", () => fenceDialog(ref, done)),
-    button("Trim", () => trimDialog(ref, done)),
-    button("Close", () => closeDialog(ref, done)),
+    trim,
+    button("Close", () => closeDialog(ref, closed)),
     button("Append", () => appendDialog(ref, done), { kind: "primary", icon: "plus" }),
   ];
-  const viewer = new RecordViewer(ref, view, (writable) => {
-    for (const action of writes) action.hidden = !writable;
-  });
+  const offerWrites = (/** @type {StreamState} */ state) => {
+    for (const action of writes) {
+      const offered = state === "open" || (state === "closed" && action === trim);
+      if (!offered && action === document.activeElement) search.focus();
+      action.hidden = !offered;
+    }
+  };
+  const viewer = new RecordViewer(ref, view, offerWrites);
   const actions = [
-    button("Search", () => viewer.search(), { icon: "search" }),
+    search,
     button("Export", () => exportDialog(ref, view.signal), { icon: "download" }),
     button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }),
     writes,

@@ -15,11 +15,11 @@ async function copy(text) {
   if (!copied) throw new Error("The browser refused to copy.");
 }
 
-/** @param {string} what @param {string} text */
+/** @param {string} what @param {string | (() => string)} text */
 export function copyButton(what, text) {
   const caption = h("span", { "aria-live": "polite" }, "Copy");
   const action = async () => {
-    caption.textContent = await copy(text).then(
+    caption.textContent = await copy(typeof text === "string" ? text : text()).then(
       () => "Copied",
       () => "Copy failed",
     );

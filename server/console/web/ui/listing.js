@@ -4,13 +4,13 @@
 /** @import { Child } from "./types.js" */
 import { hasCode } from "../api/errors.js";
 import { setQuery } from "../app/location.js";
-import { plural } from "../text/format.js";
+import { count, plural } from "../text/format.js";
 import { card, empty, muted, named, row, table } from "./blocks.js";
-import { button, enable, input } from "./controls.js";
+import { button, enable, input, segmented } from "./controls.js";
 import { fill, h } from "./dom.js";
 import { inlineForm } from "./form.js";
 import { icon } from "./icons.js";
-import { failure } from "./notice.js";
+import { failure, notice } from "./notice.js";
 import { region } from "./region.js";
 
 const PAGE_SIZE = 50;
@@ -20,6 +20,8 @@ const PAGE_SIZE = 50;
  * @typedef {object} Listing
  * @property {string} noun
  * @property {(query: ListQuery, signal: AbortSignal) => Promise<Page<T>>} list
+ * @property {{ max: number, list(prefix: string, signal: AbortSignal): Promise<T[] | null> }} [latest] Offers a second
+ *   order. `list` returns all items, latest first, or null if there are more than `max`.
  * @property {(item: T) => string} name
  * @property {Column<T>[]} columns
  * @property {() => Child} none Shown when there are no items at all.
@@ -38,12 +40,12 @@ function nameForm(noun, [action, run], why) {
 const earlierPages = () => history.state?.earlier ?? [];
 
 /**
- * A table with prefix search and paging, both kept in the URL.
+ * A table with prefix search, order and paging, all kept in the URL.
  * @template T
  * @param {View} view
  * @param {Listing<T>} options
  */
-export function listing(view, { noun, list, name, columns, none, byName, byNameInOutage }) {
+export function listing(view, { noun, list, latest, name, columns, none, byName, byNameInOutage }) {
   const label = `Search ${noun}s by prefix`;
   const search = input({
     type: "search",
@@ -60,13 +62,37 @@ export function listing(view, { noun, list, name, columns, none, byName, byNameI
   const pager = h("div", { class: "joined", hidden: true }, first, previous, next);
   const summary = muted();
   summary.role = "status";
-  const refresh = button("", () => results.reload(), { kind: "quiet small", icon: "refresh", label: "Refresh" });
+  /** @type {T[] | null | undefined} Kept for the later pages, so that a write between two of them skips no item. */
+  let sorted;
+  const reload = () => {
+    sorted = undefined;
+    return results.reload();
+  };
+  const refresh = button("", reload, { kind: "quiet small", icon: "refresh", label: "Refresh" });
+  const byLatest = () => view.query.get("order") === "latest";
+  const order = segmented("Order", { "": "By name", latest: "Latest first" }, byLatest() ? "latest" : "", (value) => {
+    setQuery(view, { order: value });
+    turn("", [], "replaceState");
+  });
   const toolbar = h(
     "div",
     { class: "toolbar" },
     h("div", { class: "search" }, icon("search"), search),
-    row(summary, refresh, pager),
+    row(summary, refresh, latest && order, pager),
   );
+
+  /** @param {string} prefix @param {AbortSignal} signal @returns {Promise<Page<T> & { note?: Child }>} */
+  async function readPage(prefix, signal) {
+    const inNameOrder = () => list({ prefix, start_after: after(), limit: PAGE_SIZE }, signal);
+    if (!latest || !byLatest()) return await inNameOrder();
+    if (sorted === undefined || !after()) sorted = await latest.list(prefix, signal);
+    if (!sorted) {
+      const remedy = `They are listed by name. Search for a prefix that at most ${count(latest.max)} of them have.`;
+      return { ...(await inNameOrder()), note: notice("info", `Too many ${noun}s to sort`, remedy) };
+    }
+    const start = sorted.findIndex((item) => name(item) === after()) + 1;
+    return { items: sorted.slice(start, start + PAGE_SIZE), more: start + PAGE_SIZE < sorted.length };
+  }
 
   /** @param {AbortSignal} signal */
   async function load(signal) {
@@ -74,12 +100,12 @@ export function listing(view, { noun, list, name, columns, none, byName, byNameI
     enable(first, after() !== "");
     enable(previous, after() !== "" && earlierPages().length > 0);
     enable(next, false);
-    const { items, more } = await list({ prefix, start_after: after(), limit: PAGE_SIZE }, signal);
+    const { items, more, note } = await readPage(prefix, signal);
     lastName = items.map(name).at(-1) ?? "";
     enable(next, more);
     pager.hidden = !more && !after();
     fill(summary, plural(items.length, noun), !pager.hidden && " on this page");
-    if (items.length > 0) return table(items, columns);
+    if (items.length > 0) return [note, table(items, columns)];
     if (after()) return empty(`No more ${noun}s`, "This page is past the end of the list.");
     return prefix ? empty(`No matching ${noun}s`, ["No name starts with ", named(prefix), "."]) : none();
   }
@@ -108,5 +134,5 @@ export function listing(view, { noun, list, name, columns, none, byName, byNameI
     clearTimeout(typing);
     typing = window.setTimeout(() => turn("", [], "replaceState"), 150);
   });
-  return { element: card(null, toolbar, results.element), reload: results.reload };
+  return { element: card(null, toolbar, results.element), reload };
 }

@@ -41,6 +41,9 @@ test("a pause ends the session, and resuming marks what was trimmed meanwhile", 
   await expect(page.locator(".gap")).toHaveText("Records before 5 were trimmed or have expired");
 });
 
+const actions = (page) => page.locator(".page-head").getByRole("button");
+const WHEN_CLOSED = ["Search", "Export", "Read link", "Trim"];
+
 for (const auth of [true, false]) {
   test(`closing a stream ends the live tail (auth: ${auth})`, async ({ ui, page, cluster, standalone }) => {
     const cell = auth ? cluster : await standalone({ auth });
@@ -52,6 +55,7 @@ for (const auth of [true, false]) {
     await ui.submit("Close");
     await expect(ui.live).toHaveText("Closed");
     await expect(ui.rows).toContainText(["End of the stream"]);
+    await expect(ui.button("Search")).toBeFocused();
 
     await ui.go(route);
     await page.reload();
@@ -61,10 +65,26 @@ for (const auth of [true, false]) {
     await expect(ui.seqs).toHaveText(["1"]);
     await ui.button("Follow").click();
     await expect(ui.live).toHaveText("Closed");
-    await ui.submit("Close");
-    await expect(ui.alert).toContainText("closed");
+    await expect(actions(page)).toHaveText(WHEN_CLOSED);
   });
 }
+
+test("a stream that another writer closes offers no append, also on an earlier page", async ({
+  ui,
+  page,
+  cluster,
+  stream,
+}) => {
+  await stream.append(["0"]);
+  await ui.open(cluster, `${stream.route}?follow=1`, (await stream.token(["read"])).token);
+  await expect(ui.live).toHaveText("Live");
+  await expect(ui.button("Append")).toBeVisible();
+  await stream.append([{ headers: [["", "close"]] }]);
+  await expect(actions(page)).toHaveText(WHEN_CLOSED);
+  await ui.go(`${stream.route}?before=1`);
+  await expect(ui.seqs).toHaveText(["0"]);
+  await expect(actions(page)).toHaveText(WHEN_CLOSED);
+});
 
 test("a silent connection is replaced", async ({ ui, page, cluster, stream }) => {
   await page.clock.install();

@@ -92,6 +92,41 @@ test("search and paging are kept in the URL", async ({ ui, page, cluster, api, s
   await expect(ui.names).toHaveText(names.slice(50));
 });
 
+test("latest first sorts across pages, and says when there are too many", async ({ ui, page, standalone }) => {
+  const cell = await standalone({ auth: false });
+  const { api } = cell;
+  const basin = await api.createBasin();
+  const names = numbers(100, 202).map((number) => `chat/${number}`);
+  await Promise.all(names.map((name) => api.createStream(basin, name)));
+  // The last name is on the API's second page. Streams without a write count from their creation, which is later.
+  await api.append(basin, "chat/100", [{ body: "", timestamp: 1000 }]);
+  await api.append(basin, "chat/150", [{ body: "", timestamp: 2000 }]);
+  await api.append(basin, "chat/201", ["now"]);
+  await ui.open(cell, `basins/${basin}`, null);
+  await page.getByRole("radio", { name: "Latest first" }).check();
+  await expect(ui.names.first()).toHaveText("chat/201");
+  await page.reload();
+  await expect(ui.names.first()).toHaveText("chat/201");
+  await ui.button("Next").click();
+  await expect(ui.names.first()).not.toHaveText("chat/201");
+  await api.append(basin, "chat/100", ["a write while paging"]);
+  await ui.button("Next").click();
+  await expect(ui.names).toHaveText(["chat/150", "chat/100"]);
+  await ui.button("First").click();
+  await expect(ui.names.first()).toHaveText("chat/100");
+
+  for (let start = 0; start < 899; start += 100) {
+    await Promise.all(numbers(start, Math.min(start + 100, 899)).map((name) => api.createStream(basin, name)));
+  }
+  await ui.button("Refresh").click();
+  await expect(ui.alert).toContainText("Too many streams to sort");
+  await expect(ui.names.first()).toHaveText("0");
+  await page.getByRole("searchbox").fill("chat/");
+  await expect(ui.names.first()).toHaveText("chat/100");
+  await expect(ui.names.nth(1)).toHaveText("chat/201");
+  await expect(ui.alert).toHaveCount(0);
+});
+
 test("configuring sends only what changed", async ({ ui, page, cluster, api, stream }) => {
   const save = async () => {
     const [response] = await Promise.all([

@@ -1,15 +1,16 @@
 /** @import { Finder } from "../match.js" */
 import { CONTEXT, excerpt, literal, normalized } from "../match.js";
-import { recordDecoder } from "./decode.js";
+import { fieldDecoder, WHOLE } from "./field.js";
 
 /**
  * Finds every occurrence of literal text in the joined bodies, but none across a gap. Between records it keeps only
  * enough text for one match and its excerpt.
  * @param {string} wanted
  * @param {boolean} matchCase
+ * @param {string} field
  * @returns {Finder}
  */
-export function joinedFinder(wanted, matchCase) {
+export function joinedFinder(wanted, matchCase, field = WHOLE) {
   // Normalizing the stream would shift its offsets, so the pattern accepts both forms of each character instead.
   const characters = Array.from(normalized(wanted), (composed) => {
     const decomposed = composed.normalize("NFD");
@@ -17,7 +18,7 @@ export function joinedFinder(wanted, matchCase) {
   });
   const pattern = new RegExp(`${characters.join("")}|${literal(wanted)}`, matchCase ? "gu" : "giu");
   const lookahead = wanted.length + wanted.normalize("NFD").length + CONTEXT;
-  const decode = recordDecoder();
+  const decode = fieldDecoder(field);
   let text = "";
   /** The offsets in the whole stream at which `text` starts, and at which the search continues. */
   let [base, next] = [0, 0];

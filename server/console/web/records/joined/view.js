@@ -1,23 +1,28 @@
 /** @import { StreamRecord } from "../../api/types.js" */
 /** @import { Hit } from "../match.js" */
 import { fill, h } from "../../ui/dom.js";
-import { RecordBuffer, TEXT_LIMITS } from "../buffer.js";
+import { FIELD_LIMITS, RecordBuffer, TEXT_LIMITS } from "../buffer.js";
 import { gapNote } from "../row.js";
 import { Scroller } from "../scroller.js";
-import { recordDecoder } from "./decode.js";
+import { ANSWER, fieldDecoder, SEPARATOR, WHOLE } from "./field.js";
 import { isLong, passage } from "./passage.js";
 
-/** The bodies of consecutive records as one text. It takes the place of a `RecordList`. */
+/** The bodies of consecutive records, or one field of them, as one text. It takes the place of a `RecordList`. */
 export class JoinedText extends Scroller {
-  limits = TEXT_LIMITS;
-  #buffer = new RecordBuffer(TEXT_LIMITS);
+  #buffer = new RecordBuffer();
+  #decode;
+  /** @type {WeakMap<StreamRecord, string>} */
+  #texts = new WeakMap();
   #content;
   #shortened = false;
 
-  /** @param {() => void} inspect Called when the user turns to the text or scrolls back. */
-  constructor(inspect) {
+  /** @param {string} field @param {() => void} inspect Called when the user turns to the text or scrolls back. */
+  constructor(field, inspect) {
     const content = h("div");
     super("Joined text", content, inspect);
+    this.field = field;
+    this.limits = field === WHOLE ? TEXT_LIMITS : FIELD_LIMITS;
+    this.#decode = fieldDecoder(field);
     this.#content = content;
     content.addEventListener("pointerdown", inspect);
   }
@@ -26,11 +31,17 @@ export class JoinedText extends Scroller {
     return this.#buffer.records;
   }
 
+  /** The page's text, without escapes. A gap becomes a line break. */
+  get text() {
+    return Array.from(this.#runs(undefined), ({ text }) => text).join("\n");
+  }
+
   /** Replaces all records. @param {StreamRecord[]} records @param {boolean} atEnd @param {StreamRecord[]} lead */
   show(records, atEnd, lead = []) {
-    this.#buffer = new RecordBuffer(TEXT_LIMITS);
-    this.#buffer.lead = lead;
-    this.#buffer.push(records);
+    const buffer = new RecordBuffer(this.limits);
+    buffer.lead = lead;
+    buffer.push(records);
+    this.#replace(buffer);
     this.#draw();
     this.scroll(0);
     if (atEnd) this.scrollToEnd();
@@ -38,8 +49,11 @@ export class JoinedText extends Scroller {
 
   /** Adds live records. @param {RecordBuffer} fresh */
   extend(fresh) {
-    if (fresh.overflowed) this.#buffer = fresh;
-    else this.#buffer.push(fresh.records);
+    if (fresh.overflowed) this.#replace(fresh);
+    else {
+      this.#buffer.push(fresh.records);
+      this.#read(fresh.records);
+    }
     this.#draw({ live: true });
     this.scrollToEnd();
   }
@@ -57,10 +71,20 @@ export class JoinedText extends Scroller {
     return runs.some(({ text, mark }) => mark && mark[1] <= text.length);
   }
 
+  /** @param {RecordBuffer} buffer */
+  #replace(buffer) {
+    this.#buffer = buffer;
+    this.#decode = fieldDecoder(this.field);
+    this.#read([...buffer.lead, ...buffer.records]);
+  }
+
+  /** @param {StreamRecord[]} records */
+  #read(records) {
+    for (const record of records) this.#texts.set(record, this.#decode(record));
+  }
+
   /** The runs of text between gaps, and the match in them. @param {Hit | undefined} hit */
   #runs(hit) {
-    const decode = recordDecoder();
-    for (const record of this.#buffer.lead) decode(record);
     /** @type {{ first: StreamRecord, text: string, mark?: [number, number] }[]} */
     const runs = [];
     for (const record of this.records) {
@@ -73,7 +97,13 @@ export class JoinedText extends Scroller {
         const from = run.text.length + hit.range.offset;
         run.mark = [from, from + hit.range.length];
       }
-      run.text += decode(record);
+      run.text += this.#texts.get(record);
+    }
+    for (const run of this.field === ANSWER ? runs : []) {
+      if (run.text.endsWith(SEPARATOR)) run.text = run.text.slice(0, -SEPARATOR.length);
+      if (!run.text.startsWith(SEPARATOR)) continue;
+      run.text = run.text.slice(SEPARATOR.length);
+      run.mark &&= [run.mark[0] - SEPARATOR.length, run.mark[1] - SEPARATOR.length];
     }
     return runs;
   }
@@ -84,9 +114,10 @@ export class JoinedText extends Scroller {
    */
   #draw({ live = false, hit } = {}) {
     const runs = this.#runs(hit);
+    const none = `These records have no text${this.field === WHOLE ? "" : " in this field"}.`;
     const content = runs.map(({ first, text, mark }) => [
       first.afterGap && gapNote(first.seq),
-      text ? passage(text, live, mark) : h("p", { class: "padded muted" }, "These records have no text."),
+      text ? passage(text, live, mark) : h("p", { class: "padded muted" }, none),
     ]);
     fill(this.#content, content);
     this.placeholder.hidden = runs.length > 0;
