@@ -12,7 +12,7 @@
 #   wrk, redis, valgrind   the load generator, strace, Redis and Callgrind: dev/bench
 #   netns   iproute2 and curl: the Durable Streams tests of dev/scripts/clients.sh
 #   nginx   the proxy in the tests of dev/scripts/clients.sh. Its system service is left disabled
-#   haproxy the same between two clusters, for dev/scripts/forwarded.sh
+#   haproxy the same, also for dev/scripts/forwarded.sh
 #   faults  iproute2, iptables and libfaketime: partitions and clock faults of live clusters
 #   fuse    pyfuse3 and iproute2: server/tests/power
 #   chart   containerd and its network tools: dev/scripts/chart.sh. Its system service is left disabled

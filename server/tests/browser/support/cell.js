@@ -7,7 +7,10 @@ import { Balancer } from "./balancer.js";
 import { freeAddress } from "./ports.js";
 import { ServerProcess } from "./process.js";
 
-/** @typedef {{ auth?: boolean, args?: string[], env?: Record<string, string> }} CellOptions */
+/**
+ * `supervisor` is a command that runs the node, whose own command follows as its arguments.
+ * @typedef {{ auth?: boolean, args?: string[], env?: Record<string, string>, supervisor?: string[] }} CellOptions
+ */
 
 /** Real nodes with the console on, behind a load balancer. */
 export class Cell {
@@ -76,13 +79,14 @@ export class Cell {
    * @param {string[]} role
    * @param {CellOptions} options
    */
-  async #add(role, { auth = true, args = [], env = {} } = {}) {
+  async #add(role, { auth = true, args = [], env = {}, supervisor = [] } = {}) {
     const program = process.env.MILLRACE_BIN;
     if (!program) throw new Error("MILLRACE_BIN is not set: run these tests with dev/scripts/browser.sh");
     const data = join(this.directory, `node-${this.nodes.length + 1}`);
     const command = ["server", `--data-dir=${data}`, `--http-addr=${await freeAddress()}`, ...role, ...args];
     const tokens = auth && { MILLRACE_AUTH: "tokens", MILLRACE_ROOT_TOKEN_FILE: join(this.directory, "root-token") };
     if (tokens) writeFileSync(tokens.MILLRACE_ROOT_TOKEN_FILE, this.rootToken, { mode: 0o600 });
-    this.nodes.push(new ServerProcess(program, command, { MILLRACE_CONSOLE: "true", ...tokens, ...env }));
+    const [first = program, ...rest] = [...supervisor, program, ...command];
+    this.nodes.push(new ServerProcess(first, rest, { MILLRACE_CONSOLE: "true", ...tokens, ...env }));
   }
 }

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { createDurableChatTransport, toDurableStreamResponse } from "@durable-streams/aisdk-transport";
 import { DurableStream, stream } from "@durable-streams/client";
 import { expect, onTestFinished, test } from "vitest";
-import { BASIN, eventually, produce, run, startCell } from "./support.js";
+import { BASIN, clusterCommand, eventually, produce, startCell } from "./support.js";
 import { startDocument } from "./yjs.js";
 
 const KILLS = Number(process.env.ROUNDS);
@@ -14,14 +14,9 @@ const TOKENS_AHEAD_MAX = 30;
 const { cell, origin, urlOf } = await startCell("cluster");
 
 async function ownerOf(name) {
-  const { program, args } = cell.nodes[0];
-  const connection = args
-    .filter((flag) => flag.startsWith("--cluster"))
-    .map((flag) => flag.replace("--cluster-addr", "--node"));
-  const admin = (...command) => run(program, ["cluster", ...command, ...connection, "--json"], { env: {} });
   // Fails until the cluster can lose another node.
-  await admin("status");
-  const [{ owner }] = JSON.parse((await admin("streams", BASIN, `--prefix=${name}`)).stdout);
+  await clusterCommand(cell, "status");
+  const [{ owner }] = await clusterCommand(cell, "streams", BASIN, `--prefix=${name}`);
   expect(owner).toBeTypeOf("number");
   return cell.nodes[owner - 1];
 }

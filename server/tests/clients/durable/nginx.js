@@ -1,4 +1,4 @@
-// A private nginx in front of a node. dev/scripts/clients.sh provides its certificate and the manual's page.
+// A private nginx in front of nodes. dev/scripts/clients.sh provides its certificate and the manual's page.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -28,10 +28,13 @@ const SERVERS = {
 
 /**
  * Starts nginx for one file or suite. `origin` serves HTTP/1.1, and `secureOrigin` also HTTP/2.
- * @param {string} upstream The node's origin.
+ * @param {string | string[]} nodes A node's origin, or several for a plain `upstream`.
  * @param {keyof typeof SERVERS} configuration
+ * @param {string} parameters For each `server` of the `upstream`.
  */
-export async function startNginx(upstream, configuration) {
+export async function startNginx(nodes, configuration, parameters = "") {
+  const servers = Array.isArray(nodes) && nodes.map((node) => `server ${new URL(node).host} ${parameters};`).join(" ");
+  const upstream = servers ? "http://nodes" : nodes;
   const [directory, plain, secure] = [mkdtempSync(join(WORK, "nginx.")), await freeAddress(), await freeAddress()];
   const server = SERVERS[configuration]
     .replace("listen 443", `listen ${plain}; listen ${secure}`)
@@ -49,6 +52,7 @@ export async function startNginx(upstream, configuration) {
       # A fixed number of round trips, for cuts.test.js.
       proxy_ssl_protocols TLSv1.2; proxy_ssl_session_reuse off;
       add_header X-Cache $upstream_cache_status;
+      ${servers ? `upstream nodes { ${servers} }` : ""}
       ${server}
     }`,
   );

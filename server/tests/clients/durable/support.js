@@ -15,23 +15,36 @@ export const python = (...args) =>
   run(process.env.PYTHON, [`${import.meta.dirname}/client.py`, ...args], { maxBuffer: 64 * MIB });
 export const eventually = (check) => vi.waitFor(check, { timeout: 60_000, interval: 20 });
 
-/** Starts a "node" or a "cluster" for one test file. `origin` is that of the node, or of the cluster's frontend. */
+/**
+ * Starts nodes for one file or suite. `origin` is that of the last one.
+ * @param {"node" | "supervised node" | "three nodes" | "cluster"} shape A cluster is three nodes and a frontend.
+ */
 export async function startCell(shape, args = [], auth = false) {
   const cell = new Cell();
   const env = { MILLRACE_DEFAULT_BASIN: BASIN, MILLRACE_LONG_POLL_TIMEOUT: "2s" };
-  const options = { auth, args, env };
+  const supervisor = shape === "supervised node" ? [process.env.PYTHON, `${import.meta.dirname}/supervisor.py`] : [];
+  const options = { auth, args, env, supervisor, frontend: shape === "cluster" };
   afterAll(() => cell.stop());
   beforeEach(({ onTestFailed }) => {
     onTestFailed(() => console.error(cell.nodes.map((node) => node.log.slice(-2000)).join("\n---\n")));
   });
   try {
-    await (shape === "cluster" ? cell.startCluster({ ...options, frontend: true }) : cell.startStandalone(options));
+    await (["cluster", "three nodes"].includes(shape) ? cell.startCluster(options) : cell.startStandalone(options));
   } catch (error) {
     await cell.stop();
     throw error;
   }
   const origin = cell.nodes.at(-1).url;
   return { cell, origin, urlOf: (name) => `${origin}/v1/stream/${name}` };
+}
+
+/** Runs `millrace cluster …` against the first node, and returns its JSON. */
+export async function clusterCommand(cell, ...words) {
+  const { program, args } = cell.nodes[0];
+  const connection = args
+    .filter((flag) => flag.startsWith("--cluster"))
+    .map((flag) => flag.replace("--cluster-addr", "--node"));
+  return JSON.parse((await run(program, ["cluster", ...words, ...connection, "--json"], { env: {} })).stdout);
 }
 
 /** Creates a JSON stream, and writes the messages through a producer, which then closes it. */

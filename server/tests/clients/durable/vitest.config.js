@@ -29,6 +29,12 @@ const oneCluster = [
     testTimeout: 600_000,
     sequence: { groupOrder: 2 },
   }),
+  // The long form measures, so it runs alone.
+  project("restarts", {
+    include: ["restarts.test.js"],
+    testTimeout: 120_000,
+    sequence: { groupOrder: process.env.FULL ? 3 : 2 },
+  }),
   ...(process.env.FULL
     ? [project("tls", { include: ["cuts.test.js"], provide: { tls: true }, sequence: { groupOrder: 2 } })]
     : []),
