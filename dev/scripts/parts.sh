@@ -104,7 +104,7 @@ part_fixtures() { ## [ci] The pytest fixture, the npm package's start(), and the
   bash dev/scripts/dist/check/unpacked.sh "$MILLRACE_BIN"
 }
 
-part_durable-streams() { ## [ci] The Durable Streams conformance suite and real clients, also behind nginx; arguments go to Vitest
+part_durable-streams() { ## [ci] The Durable Streams conformance suite and real clients, also behind proxies and during restarts; arguments go to Vitest
   # CI must fail rather than skip the suite.
   [ "${CI:-}" = true ] || need_namespace
   use_dev
@@ -239,7 +239,15 @@ part_cli() { ## S2's command line and SDKs, against `millrace server` and `millr
   dev/scripts/clients.sh "$MILLRACE_BIN" lite
 }
 
-part_durable-kills() { ## The same as durable-streams, with ten kills per response, every cut behind nginx, and no retry of timed tests
+part_integrations() { ## The examples of "Use it with…": AI frameworks, StreamDB, Yjs and a log shipper
+  no_arguments "$@"
+  need_namespace
+  command -v apt-get > /dev/null || skip "needs APT, for syslog-ng"
+  use_server
+  dev/scripts/clients.sh "$MILLRACE_BIN" integrations
+}
+
+part_durable-kills() { ## The same as durable-streams, with ten kills per response, every cut behind nginx, ten rolling restarts at 1,000 appends a second, and no retry of timed tests
   need_namespace
   use_checks
   FULL=1 ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"

@@ -389,6 +389,8 @@ def load_tests(_loader: unittest.TestLoader, suite: unittest.TestSuite, _pattern
         found = list(blocks(text))
         if page.name == "runbooks.md":
             continue  # Its examples need several machines: server/tests/systemd runs all of them.
+        if page.name == "use-it-with.md":
+            continue  # Its examples need large packages: integrations/test_page.py runs them.
         if any(block.runnable for block in found):
             suite.addTest(case(f"examples in {name}", partial(run_examples, text)))
         for block in found:
