@@ -4,16 +4,20 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use millrace_server::{output, shell};
-use millrace_server_node::config::HTTP_ADDR_DEFAULT;
+use millrace_server_node::config::{DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT};
 
 use crate::container;
 
 /// With TLS they skip verification, because a development certificate is rarely trusted or valid for an IP address.
-pub fn print_examples(url: &str, has_tls: bool, token_file: Option<&Path>) {
+pub fn print_examples(url: &str, has_tls: bool, token_file: Option<&Path>, data_dir: Option<&Path>) {
     let mut variables = Vec::new();
     variables
         .extend(directory_missing_from_path().map(|dir| ("PATH", format!("{}:\"$PATH\"", quoted(&dir)))));
-    if url != format!("http://{HTTP_ADDR_DEFAULT}") || env::var_os("S2_ACCOUNT_ENDPOINT").is_some() {
+    // Without a data directory, operator commands find the node only through these.
+    if data_dir.is_none()
+        || url != format!("http://{HTTP_ADDR_DEFAULT}")
+        || env::var_os("S2_ACCOUNT_ENDPOINT").is_some()
+    {
         variables.extend(["S2_ACCOUNT_ENDPOINT", "S2_BASIN_ENDPOINT"].map(|name| (name, url.to_owned())));
     }
     variables.extend(has_tls.then(|| ("S2_SSL_NO_VERIFY", "true".to_owned())));
@@ -31,6 +35,18 @@ In another terminal:
   echo hello | {with_input} append my-basin/greetings
   {millrace} read my-basin/greetings"
     ));
+    match data_dir {
+        None => output::announce(
+            "Without a data directory, the commands cluster, top, storage and backup cannot reach it.",
+        ),
+        Some(dir) if dir.canonicalize().ok() != Path::new(DATA_DIR_DEFAULT).canonicalize().ok() => {
+            output::announce(&format!(
+                "Operator commands, such as token and top, need --data-dir {}",
+                quoted(dir)
+            ));
+        }
+        Some(_) => {}
+    }
 }
 
 /// The words that run this program. Each of the `exec_options` for a container engine ends with a space.
@@ -71,7 +87,7 @@ fn directory_missing_from_path() -> Option<PathBuf> {
 }
 
 /// The absolute path as one word of a shell command.
-fn quoted(path: &Path) -> String {
+pub fn quoted(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     shell::quoted(&path.to_string_lossy())
 }

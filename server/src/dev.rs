@@ -223,7 +223,8 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
     let token_file = settings.root_token_file.clone();
     let config = serve::resolve(settings, Mode::Dev)?;
     let (scheme, has_tls) = (serve::scheme(&config.tls), config.tls != TlsConfig::Off);
-    let data_dir = config.data_dir.clone().unwrap_or_else(|| "memory".into());
+    let on_disk = config.data_dir.clone();
+    let data_dir = on_disk.clone().unwrap_or_else(|| "memory".into());
     let token_file = config
         .auth
         .requires_tokens()
@@ -234,7 +235,12 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
     serve::run(config, Mode::Dev, async { Ok(()) }, |addr| {
         output::announce(&format!("data in {}", data_dir.display()));
         let addr = reachable(addr);
-        banner::print_examples(&format!("{scheme}://{addr}"), has_tls, token_file.as_deref());
+        banner::print_examples(
+            &format!("{scheme}://{addr}"),
+            has_tls,
+            token_file.as_deref(),
+            on_disk.as_deref(),
+        );
         if let Some(domain) = basin_domain {
             banner::print_browser_example(scheme, &domain, addr.port());
         }

@@ -9,6 +9,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use futures::future::join_all;
+use millrace_server::admin::dev_nodes::{self, CLUSTER, DevNode};
 use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_node::data_dir::create_private;
@@ -22,8 +23,6 @@ use crate::{banner, container};
 
 /// The cluster port of a node is its HTTP port plus this.
 const CLUSTER_PORT_DISTANCE: u16 = 1000;
-/// The cluster's name.
-const CLUSTER: &str = "dev";
 /// Most nodes: as many as vote in the metadata group.
 pub const NODES_MAX: i64 = 9;
 
@@ -65,6 +64,11 @@ pub async fn run(
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let data_dir = prepare(nodes, data_dir, first_http)?;
+    let listed = (1..=nodes).map(|number| DevNode {
+        data_dir: node_dir(&data_dir, number),
+        cluster_addr: Some(cluster_addr(first_http, number).to_string()),
+    });
+    let _listed = dev_nodes::write(&data_dir, listed)?;
     let stored = stored(nodes, &data_dir, store);
     let arguments = [&stored, further].concat();
     let (lines, printed) = mpsc::channel(1024);
@@ -76,12 +80,7 @@ pub async fn run(
     let token_file = further
         .iter()
         .find_map(|it| it.strip_prefix("--root-token-file=").map(Path::new));
-    announce(
-        &running,
-        &data_dir,
-        at(reachable(first_http), CLUSTER_PORT_DISTANCE),
-        token_file,
-    );
+    announce(&running, &data_dir, token_file);
     if further.iter().any(|argument| argument == "--console=true") {
         output::announce(&format!("Console: http://{}/console\n", reachable(first_http)));
     }
@@ -165,7 +164,7 @@ fn start(
     lines: &mpsc::Sender<String>,
 ) -> anyhow::Result<Node> {
     let http = at(first_http, number - 1);
-    let cluster = |number: u16| at(reachable(first_http), CLUSTER_PORT_DISTANCE + number - 1);
+    let cluster = |number: u16| cluster_addr(first_http, number);
     let peers: Vec<String> = (1..=nodes).map(|n| format!("{n}={}", cluster(n))).collect();
     let mut command = server()?;
     command
@@ -178,7 +177,7 @@ fn start(
         .args(["--election-timeout", "1s"])
         .args(["--http-addr", &http.to_string()])
         .arg("--data-dir")
-        .arg(data_dir.join(format!("node-{number}")))
+        .arg(node_dir(data_dir, number))
         .args(arguments)
         // The first node to start cannot connect to the others yet, and the exit of a node is reported here.
         .args([
@@ -186,6 +185,14 @@ fn start(
             &format!("{DEV_LOG},millrace_raft::grpc::channel=error,millrace_raft::network=error"),
         ]);
     spawn(&mut command, number, http, data_dir, lines)
+}
+
+fn node_dir(data_dir: &Path, number: u16) -> PathBuf {
+    data_dir.join(format!("node-{number}"))
+}
+
+fn cluster_addr(first_http: SocketAddr, number: u16) -> SocketAddr {
+    at(reachable(first_http), CLUSTER_PORT_DISTANCE + number - 1)
 }
 
 pub fn server() -> anyhow::Result<Command> {
@@ -287,7 +294,7 @@ fn end(node: &Node) {
     }
 }
 
-fn announce(nodes: &[Node], data_dir: &Path, cluster: SocketAddr, token_file: Option<&Path>) {
+fn announce(nodes: &[Node], data_dir: &Path, token_file: Option<&Path>) {
     output::announce(&format!("{} nodes, data in {}", nodes.len(), data_dir.display()));
     for node in nodes {
         let pid = node.process.id().unwrap_or_default();
@@ -297,11 +304,17 @@ fn announce(nodes: &[Node], data_dir: &Path, cluster: SocketAddr, token_file: Op
         ));
     }
     if let Some(first) = nodes.first() {
-        banner::print_examples(&format!("http://{}", first.http), false, token_file);
+        banner::print_examples(
+            &format!("http://{}", first.http),
+            false,
+            token_file,
+            Some(data_dir),
+        );
         output::announce(&format!(
             "\nEvery node serves every stream. Check cluster health with:\n  \
-             {} cluster status --cluster {CLUSTER} --cluster-plain --node {cluster}",
-            banner::program("")
+             {} cluster status --data-dir {}",
+            banner::program(""),
+            banner::quoted(data_dir)
         ));
     }
     if nodes.len() >= 3 && !container::is_image() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use millrace_api::name::LocationName;
 use millrace_server::admin::api::Api;
+use millrace_server::admin::dev_nodes::{self, DevNode};
 use millrace_server::admin::endpoint::reachable;
 use millrace_server::admin::location::{change, status};
 use millrace_server::output;
@@ -41,6 +42,12 @@ pub async fn run(
         "--locations needs 2 to {NODES_MAX} different names, such as us,eu"
     );
     let data_dir = prepare(names.len() as u16, data_dir, first_http)?;
+    let dir_of = |name: &LocationName| data_dir.join(format!("location-{name}"));
+    let listed = names.iter().map(|name| DevNode {
+        data_dir: dir_of(name),
+        cluster_addr: None,
+    });
+    let _listed = dev_nodes::write(&data_dir, listed)?;
     let (lines, printed) = mpsc::channel(1024);
     let (mut running, mut locations) = (Vec::new(), Vec::new());
     output::announce(&format!(
@@ -49,10 +56,7 @@ pub async fn run(
         data_dir.display()
     ));
     for (number, name) in (1..).zip(names) {
-        let (http, dir) = (
-            at(first_http, number - 1),
-            data_dir.join(format!("location-{name}")),
-        );
+        let (http, dir) = (at(first_http, number - 1), dir_of(name));
         create_private(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         let mut command = server()?;
         command
@@ -82,7 +86,7 @@ pub async fn run(
     let stop = async {
         tokio::select! {
             () = stop => {}
-            Err(error) = join(&locations, further) => failure = Err(error),
+            Err(error) = join(&locations, further, &data_dir) => failure = Err(error),
         }
     };
     let ended = supervise(running, printed, stop).await;
@@ -90,7 +94,7 @@ pub async fn run(
 }
 
 /// Joins those that are new or have another URL, then prints examples.
-async fn join(locations: &[Location], further: &[String]) -> anyhow::Result<()> {
+async fn join(locations: &[Location], further: &[String], data_dir: &Path) -> anyhow::Result<()> {
     let home = &locations[0];
     let known = when_serving(home).await?.locations;
     let is_known = |it: &Location| {
@@ -122,7 +126,7 @@ async fn join(locations: &[Location], further: &[String]) -> anyhow::Result<()> 
     let token_file = further
         .iter()
         .find_map(|it| it.strip_prefix("--root-token-file=").map(Path::new));
-    banner::print_examples(&home.url, false, token_file);
+    banner::print_examples(&home.url, false, token_file, Some(data_dir));
     let (program, url, other) = (banner::program(""), &home.url, &locations[1].name);
     output::announce(&format!(
         "\nEvery node serves every basin. Create one in {other}, and list the locations:\n  \

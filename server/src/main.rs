@@ -14,6 +14,8 @@ mod dev_cluster;
 mod dev_locations;
 mod environment;
 mod health;
+mod help;
+mod hints;
 mod lite;
 mod lite_layout;
 mod memory;
@@ -26,6 +28,7 @@ mod reference_pages;
 mod serve;
 mod server;
 mod signals;
+mod socket_activation;
 #[cfg(test)]
 mod suggested_commands;
 
@@ -37,7 +40,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use millrace_bench::Console;
 use millrace_bench::args::BenchArgs;
 use millrace_copy::CopyArgs;
@@ -117,7 +120,7 @@ fn main() -> ExitCode {
     output::report_panics();
     let arguments = arguments(std::env::args_os());
     let code = match signals::survive_hangup(&arguments).context("failed to handle SIGHUP") {
-        Ok(()) => run(Cli::try_parse_from(arguments).unwrap_or_else(|error| exit_with(&with_example(error)))),
+        Ok(()) => run(parse(&arguments).unwrap_or_else(|error| exit_with(&error))),
         Err(error) => failed(&error),
     };
     output::flush();
@@ -136,6 +139,13 @@ fn arguments(given: impl Iterator<Item = OsString>) -> Vec<OsString> {
         arguments.insert(0, "millrace".into());
     }
     arguments
+}
+
+fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let parsed = help::grouped(Cli::command()).try_get_matches_from(arguments);
+    parsed
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+        .map_err(|error| with_example(hints::corrected(error, arguments)))
 }
 
 fn run(cli: Cli) -> ExitCode {

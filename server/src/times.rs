@@ -35,6 +35,39 @@ pub fn future(text: &str, now_ms: u64) -> Result<u64> {
     Ok(ms)
 }
 
+/// A time with its distance from `now_ms`, to show how an option was understood.
+pub fn described(ms: u64, now_ms: u64) -> String {
+    let (time, secs) = (
+        millrace_api::json::Rfc3339(ms),
+        ms.abs_diff(now_ms).saturating_add(500) / 1000,
+    );
+    if ms > now_ms {
+        format!("{time} (in {})", in_words(secs))
+    } else {
+        format!("{time} ({} ago)", in_words(secs))
+    }
+}
+
+/// The two largest units of a duration. They are words, because `6m` is easily taken for months.
+pub fn in_words(secs: u64) -> String {
+    let units = [
+        (secs / 86_400, "day"),
+        (secs / 3600 % 24, "hour"),
+        (secs / 60 % 60, "minute"),
+        (secs % 60, "second"),
+    ];
+    let largest = units.into_iter().skip_while(|(count, _)| *count == 0).take(2);
+    let words: Vec<_> = largest
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, unit)| format!("{count} {unit}{}", if count == 1 { "" } else { "s" }))
+        .collect();
+    if words.is_empty() {
+        "0 seconds".to_owned()
+    } else {
+        words.join(" ")
+    }
+}
+
 /// Refuses a date or time without an offset, for options where assuming the wrong one would lose records.
 pub fn require_offset(text: &str) -> Result<()> {
     if let Some((local, "")) = split_offset(text.trim()) {
@@ -169,6 +202,15 @@ mod tests {
         for text in ["1h", "in 1h", "2026-01-31 12:00"] {
             assert_eq!(future(text, NOON - HOUR).unwrap(), NOON, "{text}");
         }
+    }
+
+    #[test]
+    fn a_description_tells_minutes_from_months() {
+        let said = |text| described(past(text, NOON).unwrap().unwrap(), NOON);
+        assert_eq!(said("6m"), "2026-01-31T11:54:00Z (6 minutes ago)");
+        assert!(said("6M").ends_with("(182 days 15 hours ago)"));
+        assert!(said("now").ends_with("(0 seconds ago)"));
+        assert!(described(NOON + HOUR, NOON).ends_with("(in 1 hour)"));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use reqwest::Method;
 use crate::copier::Copier;
 use crate::decide::{self, Found, Origin};
 use crate::listing::Listing;
+use crate::retention;
 
 /// A basin of the source.
 pub struct Basin {
@@ -117,6 +118,7 @@ pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
     if is_in_use || (copier.imports && !hold(copier, &basin.name).await?.importing) {
         return Ok(());
     }
+    let before = if_found(copier.target.basin_config(&basin.name).await)?;
     let body = EnsureBasinRequest {
         config: Some(basin.config.clone()),
         location: None,
@@ -124,7 +126,11 @@ pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
     let request = copier
         .target
         .account(Method::PUT, &format!("basins/{}", basin.name));
-    request.json(&body).fetch().await.map(drop)
+    request.json(&body).fetch().await?;
+    if let Some(before) = before {
+        retention::note_basin(copier, basin, &before);
+    }
+    Ok(())
 }
 
 /// Lets clients create streams in the basin.

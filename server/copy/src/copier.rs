@@ -24,6 +24,8 @@ use crate::watches;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// How long a restore waits for its target to accept a connection, rather than discard the work that it has done.
+const RESTART_TIME: Duration = Duration::from_secs(10);
 
 pub struct Copier {
     pub args: CopyArgs,
@@ -81,9 +83,10 @@ impl Copier {
             .transpose()?
             .unwrap_or_default();
         if mode != Mode::Abandon {
-            greet(&source).await?;
+            greet(&source, Duration::ZERO).await?;
         }
-        greet(&target).await?;
+        let patience = args.only_stream.as_ref().map_or(Duration::ZERO, |_| RESTART_TIME);
+        greet(&target, patience).await?;
         let mut copier = Self {
             mode,
             source,
@@ -180,9 +183,16 @@ impl Copier {
     }
 }
 
-/// Fails if the endpoint is unreachable or rejects the request. One that is busy or still starting passes.
-async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
-    match endpoint.account(Method::GET, "basins?limit=1").fetch().await {
+/// Fails if the endpoint stays unreachable for `patience`, or rejects the request. One that is busy or still starting passes.
+async fn greet(endpoint: &Endpoint, patience: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + patience;
+    let answer = loop {
+        match endpoint.account(Method::GET, "basins?limit=1").fetch().await {
+            Err(Error::Temporary(_)) if Instant::now() < deadline => tokio::time::sleep(BACKOFF_MIN).await,
+            answer => break answer,
+        }
+    };
+    match answer {
         Err(Error::Certificate(why)) => {
             let flag = endpoint.side.flag();
             bail!("{why}; to trust a private CA, pass {flag}-ca")

@@ -53,6 +53,10 @@ impl Keys {
         Ok(Self(keys))
     }
 
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
+        self.0.keys()
+    }
+
     pub fn basins(&self) -> BTreeSet<&BasinName> {
         self.0.keys().map(|name| &name.basin).collect()
     }

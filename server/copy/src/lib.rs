@@ -24,6 +24,7 @@ mod modes;
 mod progress;
 mod records;
 mod report;
+mod retention;
 mod select;
 mod stream;
 mod sweep;

@@ -65,10 +65,22 @@ async fn check_names(copier: &Copier) -> Result<()> {
             }
         }
         if !is_found {
-            let problem = format!("--exclude {shown} matches no basin or stream");
+            let why = if looks_like_prefix(&shown) {
+                " (it takes exact names, not prefixes)"
+            } else {
+                ""
+            };
+            let problem = format!("--exclude {shown} matches no basin or stream{why}");
             // A follower may be started before the name exists.
             ensure!(copier.mode == Mode::Follow, "{problem}; correct or remove it");
             copier.progress.note(&format!("warning: {problem}"));
+        }
+    }
+    for Name { basin, stream } in copier.keys.names() {
+        if let Some(stream) = stream.as_ref().filter(|it| looks_like_prefix(it)) {
+            copier.progress.note(&format!(
+                "warning: --keys takes {basin}/{stream} as an exact name, not a prefix; the key of a basin applies to all its streams"
+            ));
         }
     }
     for basin in copier.keys.basins() {
@@ -79,6 +91,10 @@ async fn check_names(copier: &Copier) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn looks_like_prefix(name: &str) -> bool {
+    name.ends_with(['*', '/'])
 }
 
 /// Looks for mistakes before anything is changed. Returns the basins to copy.

@@ -194,6 +194,19 @@ impl Request<'_> {
         let endpoint = self.endpoint;
         json::parse(&self.fetch().await?).map_err(|error| endpoint.invalid(error))
     }
+
+    /// Like [`call`](Self::call), with the value of a header of the response.
+    pub async fn call_with_header<T: DeserializeOwned>(self, name: &str) -> Result<(T, Option<String>)> {
+        let endpoint = self.endpoint;
+        let response = self.send().await?;
+        let header = response
+            .headers()
+            .get(name)
+            .and_then(|it| it.to_str().ok())
+            .map(str::to_owned);
+        let parsed = json::parse(&endpoint.body(response).await?);
+        Ok((parsed.map_err(|error| endpoint.invalid(error))?, header))
+    }
 }
 
 /// `None` if the basin or stream does not exist.

@@ -2,19 +2,20 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use millrace_server_base::env::Env;
 use millrace_server_base::socket;
-use millrace_server_node::config::{ConfigError, HTTP_ADDR_DEFAULT, Settings};
+use millrace_server_node::config::{ConfigError, DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, Settings};
 use millrace_server_node::data_dir::socket_in;
 use url::Url;
 
 use super::api::{Api, Trust};
 use super::client::NO_TIMEOUT;
+use super::dev_nodes;
 use super::reach::{ReachArgs, Scope, own_socket};
 use crate::output;
 
@@ -65,11 +66,14 @@ impl EndpointArgs {
         let timeout = self.reach.timeout.unwrap_or(REQUEST_TIMEOUT);
         let can_open = |path: &Path| socket::is_served(path) || File::open(path).is_ok();
         let settings = self.settings(fallback)?;
-        match self.route(&settings, fallback, can_open)? {
+        let route = self.route(&settings, fallback, can_open)?;
+        let dev = self.dev_route(&route, fallback);
+        let is_insecure = self.insecure || (dev.is_some() && dev_nodes::exported_insecure());
+        match dev.unwrap_or(route) {
             Route::Url(url) => {
                 let trust = match &self.tls_ca {
                     Some(file) => Trust::Authority(file),
-                    None if self.insecure => Trust::Anybody,
+                    None if is_insecure => Trust::Anybody,
                     None => Trust::System,
                 };
                 Api::at_url(&url, self.token.as_deref(), trust, timeout)
@@ -80,6 +84,39 @@ impl EndpointArgs {
                 Api::in_cluster(self.reach.client_for(reach, env.clone(), NO_TIMEOUT)?, timeout).await
             }
         }
+    }
+
+    /// The way to a node of `millrace dev`, if nothing listens at the end of `route`.
+    fn dev_route(&self, route: &Route, fallback: Fallback) -> Option<Route> {
+        let reach = &self.reach;
+        let named_dir = reach.data_dir.as_deref().or(reach.own_data_dir.as_deref());
+        let is_default = self.url.is_none() && reach.config.is_none() && named_dir.is_none();
+        let dir = match route {
+            Route::Socket(path) if !socket::is_served(path) => path.parent()?,
+            Route::Url(_)
+                if self.url.is_none()
+                    && reach.config.is_none()
+                    && TcpStream::connect(HTTP_ADDR_DEFAULT).is_err() =>
+            {
+                named_dir.unwrap_or(Path::new(DATA_DIR_DEFAULT))
+            }
+            _ => return None,
+        };
+        // A token limits what `usage` reports, so no socket takes its place.
+        if fallback == Fallback::Socket || self.token.is_none() || reach.data_dir.is_some() {
+            let below = dev_nodes::below(dir);
+            let node = below.first().inspect(|node| node.note_if_location());
+            let path = socket_in(node.map_or(dir, |node| node.data_dir.as_path()));
+            if socket::is_served(&path) {
+                return Some(Route::Socket(path));
+            }
+        }
+        let url = dev_nodes::exported_url().filter(|_| is_default)?;
+        output::note(&format!(
+            "millrace: using {}, from S2_ACCOUNT_ENDPOINT\n",
+            url.origin().ascii_serialization()
+        ));
+        Some(Route::Url(url))
     }
 
     fn settings(&self, fallback: Fallback) -> Result<Settings, ConfigError> {

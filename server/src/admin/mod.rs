@@ -20,6 +20,7 @@
 pub mod api;
 pub mod backup;
 pub mod command;
+pub mod dev_nodes;
 pub mod endpoint;
 pub mod inspect;
 pub mod location;

@@ -13,6 +13,7 @@ use millrace_server_node::config::{
 use millrace_server_node::data_dir::socket_in;
 
 use super::client::{Client, Reach};
+use super::dev_nodes;
 
 /// The node that is asked if the settings name a cluster but none of its addresses.
 const NODE_DEFAULT: &str = "127.0.0.1:9080";
@@ -24,7 +25,7 @@ pub struct ReachArgs {
     #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG", global = true)]
     pub config: Option<PathBuf>,
 
-    /// Data directory of a node on this machine, to connect through its socket [default: from this machine's
+    /// Data directory of a node or of `millrace dev` on this machine, to connect through its socket [default: from this machine's
     /// settings, or ./millrace-data]
     #[arg(long, value_name = "DIR", global = true, conflicts_with = "nodes")]
     pub data_dir: Option<PathBuf>,
@@ -123,7 +124,7 @@ impl ReachArgs {
     /// of the settings.
     pub(super) fn resolve(&self, settings: Settings, scope: Scope) -> Result<Reach, ConfigError> {
         if let Some(dir) = &self.data_dir {
-            return at_socket(&socket_in(dir));
+            return at_data_dir(dir, scope);
         }
         if self.names_cluster(&settings) {
             return Ok(Reach {
@@ -137,8 +138,8 @@ impl ReachArgs {
                 )?,
             });
         }
-        match own_socket(&settings) {
-            Some(socket) => at_socket(&socket),
+        match own_data_dir(&settings) {
+            Some(dir) => at_data_dir(dir, scope),
             None => Err(ConfigError::Invalid(
                 "a node with metadata = store accepts operator commands only at the socket in its data \
                  directory, and the settings name none: set data-dir and restart the node"
@@ -195,10 +196,33 @@ impl ReachArgs {
     }
 }
 
-/// The socket of the node that has these settings; `None` if it has no data directory.
-pub(super) fn own_socket(settings: &Settings) -> Option<PathBuf> {
+/// The data directory of the node that has these settings, if it has one.
+fn own_data_dir(settings: &Settings) -> Option<&Path> {
     let default = (settings.metadata != Some(MetadataMode::Store)).then_some(Path::new(DATA_DIR_DEFAULT));
-    settings.data_dir.as_deref().or(default).map(socket_in)
+    settings.data_dir.as_deref().or(default)
+}
+
+pub(super) fn own_socket(settings: &Settings) -> Option<PathBuf> {
+    own_data_dir(settings).map(socket_in)
+}
+
+/// The members of a cluster take operator commands only at their cluster addresses.
+fn at_data_dir(dir: &Path, scope: Scope) -> Result<Reach, ConfigError> {
+    let below = dev_nodes::below(dir);
+    let mut nodes = Vec::from_iter(dev_nodes::cluster_addr_of(dir));
+    nodes.extend(below.iter().filter_map(|node| node.cluster_addr.clone()));
+    if scope == Scope::OwnNode {
+        nodes.truncate(1);
+    }
+    if nodes.is_empty() {
+        let location = below.first().inspect(|node| node.note_if_location());
+        return at_socket(&socket_in(location.map_or(dir, |node| node.data_dir.as_path())));
+    }
+    Ok(Reach {
+        cluster: dev_nodes::CLUSTER.to_owned(),
+        nodes,
+        tls: None,
+    })
 }
 
 fn at_socket(path: &Path) -> Result<Reach, ConfigError> {

@@ -71,6 +71,10 @@ impl ConfigArgs {
         text
     }
 
+    pub fn retention(&self) -> Patch<RetentionPolicy> {
+        self.retention.unwrap_or_default()
+    }
+
     pub fn for_basin(&self) -> BasinReconfiguration {
         BasinReconfiguration {
             default_stream_config: unless_empty(self.stream_fields()),

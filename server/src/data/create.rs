@@ -4,11 +4,14 @@ use clap::Args;
 use millrace_api::config::Patch;
 use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{ListBasinsResponse, Rfc3339, StreamInfo, StreamReconfiguration, WatchSpec, parse};
+use millrace_api::json::{
+    ListBasinsResponse, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo, StreamReconfiguration, WatchSpec,
+    parse,
+};
 use millrace_api::name::LocationName;
 use millrace_copy::Name;
 use millrace_http_client::{Error, Refusal};
-use millrace_server::times;
+use millrace_server::{prefixes, times};
 use millrace_server_base::env::Env;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -16,10 +19,10 @@ use serde_json::{Value, json};
 use super::args::{StreamPath, described};
 use super::config::{ConfigArgs, seconds};
 use super::connection::{Connection, Stream};
-use super::describe::duration;
+use super::describe::{basin_config, duration, retention};
 use super::failure::{Exit, Failure, Result};
 use super::retry::at_most_once;
-use super::{confirm, note};
+use super::{confirm, confirm_and_explain, note};
 
 /// Create a basin or a stream
 ///
@@ -54,7 +57,7 @@ pub struct CreateArgs {
 
     /// For a stream: make it a watch, into which the server writes the state of all streams with this name prefix
     ///
-    /// The prefix does not include the basin, and '' covers all its streams. Retention defaults to 1 hour.
+    /// The prefix has neither the basin nor a final `*`, and '' covers all its streams. Retention defaults to 1 hour.
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["content_type", "ttl", "expires_at"])]
     watch: Option<String>,
 
@@ -115,7 +118,54 @@ pub async fn run(args: CreateArgs) -> Result<()> {
     } else if !args.if_not_exists {
         return Err(Exit::Conflict.because(text));
     }
-    confirm(args.json, &json!({"created": is_new}), &text)
+    if let Some(prefix) = &args.watch
+        && let Some(mistake) = prefixes::mistake(prefix, Some(args.name.basin.as_str()))
+    {
+        note(&format!(
+            "millrace: warning: {mistake} A watch's prefix cannot change, so delete the watch to correct it"
+        ));
+    }
+    let value = json!({"created": is_new});
+    match args.config.retention() {
+        Patch::Set(asked) if !is_new && !is_durable => warn_of_other_retention(&args, asked).await,
+        // These streams have defaults of their own.
+        Patch::Keep | Patch::Clear if is_new && (is_durable || args.watch.is_some()) => {
+            let found = match config_of(&args).await {
+                Ok(config) => retention(&config),
+                Err(_) if is_durable => "infinite, unless the basin sets one".to_owned(),
+                Err(_) => "1h".to_owned(),
+            };
+            return confirm_and_explain(args.json, &value, &format!("{text}; retention: {found}"));
+        }
+        _ => {}
+    }
+    confirm(args.json, &value, &text)
+}
+
+/// The stream's configuration, or the basin's defaults.
+async fn config_of(args: &CreateArgs) -> Result<StreamConfig> {
+    if let Some(path) = StreamPath::of(&args.name) {
+        return Ok(args.connection.stream(&path).await?.api.config().await?);
+    }
+    let config = basin_config(&*args.connection.endpoint().await?, &args.name.basin).await?;
+    Ok(config.default_stream_config.unwrap_or_default())
+}
+
+async fn warn_of_other_retention(args: &CreateArgs, asked: RetentionPolicy) {
+    let asked = retention(&StreamConfig {
+        retention_policy: Some(asked),
+        ..StreamConfig::default()
+    });
+    let found = match config_of(args).await.map(|it| retention(&it)) {
+        Ok(found) if found == asked => return,
+        Ok(found) => format!("is {found}, not {asked}"),
+        Err(failure) => format!("could not be checked: {failure}"),
+    };
+    let name = StreamPath::of(&args.name).map_or(args.name.basin.to_string(), |it| it.to_string());
+    note(&format!(
+        "millrace: warning: the retention of {name} {found}; to change it, pass --retention to {}",
+        args.connection.command(&["update", &name])
+    ));
 }
 
 /// Returns whether the basin or stream is new.

@@ -41,13 +41,30 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// The stream that a list showed, if it still has the name. `tag` is from an earlier read of it.
-    pub async fn listed(stream: &'a Stream, created_at: Rfc3339, tag: Option<u64>) -> Result<Self> {
-        let source = Self::new(stream).await?;
-        if source.created_at != Some(created_at) {
-            return Err(Error::Deleted);
+    /// The stream that a list showed, if it still has the name. `tag` is from an earlier read of it, up to `next`.
+    pub async fn listed(
+        stream: &'a Stream,
+        info: &StreamInfo,
+        tag: Option<u64>,
+        next: SeqNum,
+    ) -> Result<Self> {
+        let source = Self {
+            stream,
+            created_at: Some(info.created_at),
+            tag: Cell::new(tag),
+            content_type: None,
+        };
+        let current = match tag {
+            Some(_) => None,
+            None => stream
+                .query(async || export(stream).await)
+                .await?
+                .map(|it| it.tags.own),
+        };
+        if current.is_none() || current != listed_tag(info) {
+            stream.query(async || source.check_identity(next).await).await?;
         }
-        source.tag.update(|current| tag.or(current));
+        source.tag.update(|tag| tag.or(current));
         Ok(source)
     }
 
@@ -91,6 +108,11 @@ impl<'a> Source<'a> {
             backoff: Backoff::default(),
         }
     }
+}
+
+/// Equals [`Source::tag`] unless the stream is a fork, or was restored.
+pub fn listed_tag(info: &StreamInfo) -> Option<u64> {
+    u64::from_str_radix(info.tag.as_ref()?, 16).ok()
 }
 
 /// `None` also if the token may not list streams.

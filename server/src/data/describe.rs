@@ -17,8 +17,11 @@ use millrace_api::printable;
 use millrace_copy::Name;
 use millrace_http_client::{Endpoint, escaped};
 use millrace_server::admin::table::table;
+use millrace_server::prefixes;
 use reqwest::Method;
 use serde_json::json;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc2822;
 
 use super::args::{StreamPath, basin_and_prefix};
 use super::connection::{Connection, Stream};
@@ -84,6 +87,9 @@ pub async fn list(args: ListArgs) -> Result<()> {
                     .try_for_each(|it| print_line(&format!("{basin}/{}", it.name), json!(it)))?;
             }
         }
+        if let Some(mistake) = prefixes::mistake(prefix, Some(basin.as_str())).filter(|_| is_empty) {
+            note(&format!("millrace: warning: {mistake}"));
+        }
     } else {
         let basins = retry::query(RETRY_FOR, async || endpoint.basins().await).await?;
         is_empty = basins.is_empty();
@@ -136,6 +142,8 @@ pub struct Pages<'a> {
     query: String,
     /// `None` after the last page.
     after: Option<String>,
+    /// The server's time at the latest page, in milliseconds, rounded down to a second.
+    pub date_ms: Option<u64>,
 }
 
 impl<'a> Pages<'a> {
@@ -145,6 +153,7 @@ impl<'a> Pages<'a> {
             basin,
             query: query.to_owned(),
             after: Some(String::new()),
+            date_ms: None,
         }
     }
 
@@ -156,13 +165,16 @@ impl<'a> Pages<'a> {
         let request = async || {
             self.endpoint
                 .in_basin(self.basin, Method::GET, &path)
-                .call()
+                .call_with_header("date")
                 .await
         };
+        let (page, date): (_, Option<String>) = retry::query(RETRY_FOR, request).await?;
         let ListStreamsResponse {
             mut streams,
             has_more,
-        } = retry::query(RETRY_FOR, request).await?;
+        } = page;
+        let date = date.and_then(|it| OffsetDateTime::parse(&it, &Rfc2822).ok());
+        self.date_ms = date.and_then(|it| u64::try_from(it.unix_timestamp() * 1000).ok());
         self.after = None;
         if has_more {
             let last = streams
@@ -213,7 +225,7 @@ pub async fn show(args: ShowArgs) -> Result<()> {
             Some(config.create_stream_on_append.to_string()),
         ),
         ("create on read", Some(config.create_stream_on_read.to_string())),
-        ("retention", Some(retention(&defaults))),
+        ("retention", Some(default_retention(&defaults))),
         ("timestamping", timestamping(&defaults)),
         ("delete on empty", delete_on_empty(&defaults)),
         ("storage class", defaults.storage_class.map(|it| it.to_string())),
@@ -302,7 +314,18 @@ fn print_fields(fields: impl IntoIterator<Item = (&'static str, Option<String>)>
     print(lines.collect::<String>())
 }
 
-fn retention(config: &StreamConfig) -> String {
+/// The retention of a basin's new streams.
+pub fn default_retention(defaults: &StreamConfig) -> String {
+    match defaults.retention_policy {
+        Some(_) => retention(defaults),
+        None => format!(
+            "{} (infinite for streams with a content type or an expiry)",
+            retention(defaults)
+        ),
+    }
+}
+
+pub fn retention(config: &StreamConfig) -> String {
     match config
         .retention_policy
         .unwrap_or(RetentionPolicy::Age(RETENTION_AGE_DEFAULT_SECS))

@@ -16,7 +16,7 @@ use super::connection::{Connection, Stream};
 use super::describe::Pages;
 use super::failure::{Exit, Failure, Result, is_closed};
 use super::retry::at_most_once;
-use super::{confirm, note};
+use super::{confirm, confirm_and_explain, note};
 
 /// Delete the oldest records of a stream
 ///
@@ -49,7 +49,8 @@ fn trim_point(text: &str) -> anyhow::Result<Position> {
 }
 
 pub async fn trim(args: TrimArgs) -> Result<()> {
-    if matches!(args.before, Position::Time(ms) if ms > Env::system().now_ms()) {
+    let now_ms = Env::system().now_ms();
+    if matches!(args.before, Position::Time(ms) if ms > now_ms) {
         return Err(
             Exit::Invalid.because("--before is in the future; to delete all records, use --before now")
         );
@@ -74,11 +75,15 @@ pub async fn trim(args: TrimArgs) -> Result<()> {
         )));
     }
     append_command(&stream, Command::Trim(before).to_record()).await?;
-    confirm(
-        args.json,
-        &json!({"trimmed_before": before}),
-        &format!("trimmed {} before record {before}", args.stream),
-    )
+    let value = json!({"trimmed_before": before});
+    let text = format!("trimmed {} before record {before}", args.stream);
+    match args.before {
+        Position::SeqNum(_) => confirm(args.json, &value, &text),
+        Position::Time(ms) => {
+            let text = format!("{text}, that is, before {}", times::described(ms, now_ms));
+            confirm_and_explain(args.json, &value, &text)
+        }
+    }
 }
 
 /// End a stream for good: appends are refused, and followers stop at its end

@@ -133,6 +133,12 @@ fn confirm(json: bool, value: &Value, text: &str) -> Result<()> {
     Ok(())
 }
 
+/// Like [`confirm`], for a text that says more than the JSON does.
+fn confirm_and_explain(json: bool, value: &Value, text: &str) -> Result<()> {
+    note(text);
+    if json { print_json(value) } else { Ok(()) }
+}
+
 fn count_of_records(count: u64) -> String {
     format!("{count} record{}", if count == 1 { "" } else { "s" })
 }

@@ -16,10 +16,13 @@ use serde_json::json;
 use super::args::{StreamPath, described};
 use super::config::ConfigArgs;
 use super::connection::{Connection, Stream};
-use super::describe::{basin_config, duration, listed};
+use super::describe::{basin_config, default_retention, duration, listed, retention};
 use super::failure::{Exit, Result};
 use super::retry::at_most_once;
 use super::{confirm, note};
+
+/// The server's default for a watch.
+const WATCH_RETENTION_SECS: u64 = 3600;
 
 /// Change a basin's or stream's configuration
 ///
@@ -62,19 +65,27 @@ pub async fn run(args: UpdateArgs) -> Result<()> {
         return Err(Exit::Invalid.because("nothing to update; pass an option such as --retention 30d"));
     }
     let mut text = format!("updated {}{}", described(&args.name), args.config.durations());
+    let is_reset = args.config.retention() == Patch::Clear;
     let config = if let Some(path) = StreamPath::of(&args.name) {
         let change = args.config.for_stream()?;
-        json!(update_stream(&args.connection.stream(&path).await?, change, args.force).await?)
-    } else {
-        if change.default_stream_config != Patch::Keep || change.stream_cipher != Patch::Keep {
-            text += "; its existing streams keep their configuration";
+        let config = update_stream(&args.connection.stream(&path).await?, change, args.force).await?;
+        if is_reset {
+            text += &format!("; retention: {}", retention(&config));
         }
+        json!(config)
+    } else {
         let (endpoint, path) = (
             args.connection.endpoint().await?,
             format!("basins/{}", args.name.basin),
         );
         let request = || endpoint.account(Method::PATCH, &path).json(&change);
         let config: BasinConfig = at_most_once(async || request().call().await).await?;
+        if is_reset {
+            text += &format!("; retention: {}", default_retention(&StreamConfig::default()));
+        }
+        if change.default_stream_config != Patch::Keep || change.stream_cipher != Patch::Keep {
+            text += "; its existing streams keep their configuration";
+        }
         json!(config)
     };
     confirm(args.json, &json!({"updated": true, "config": config}), &text)
@@ -134,6 +145,10 @@ async fn resolve_defaults(stream: &Stream, change: &mut StreamReconfiguration) -
         });
     }
     if change.retention_policy != Patch::Clear {
+        return Ok(());
+    }
+    if info.is_some_and(|it| it.watch.is_some()) {
+        change.retention_policy = Patch::Set(RetentionPolicy::Age(WATCH_RETENTION_SECS));
         return Ok(());
     }
     let basin = basin_config(&stream.endpoint, &stream.path.basin).await?;

@@ -10,6 +10,7 @@ use reqwest::Method;
 use super::{Stream, Visited, import};
 use crate::copier::Known;
 use crate::decide::{self, Found};
+use crate::retention;
 
 pub fn still_written(what: &str) -> Error {
     Error::Permanent(format!(
@@ -67,6 +68,7 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
         }
     }
     let config = stream.source.config().await?;
+    let policy = config.retention_policy;
     let (known, tail) = unmoved(stream).await?;
     let fencing_token = known.token.ok_or_else(|| still_written("it was created"))?;
     let mut durable = known.export.map(|export| *export);
@@ -93,10 +95,24 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
             .target
             .change_import(Method::POST, "/end", &request)
             .await?;
+        retention::note_stream(
+            stream.copier,
+            stream.basin,
+            (stream.name.as_str(), &stream.target),
+            policy,
+        )
+        .await;
         return Ok(Visited::Open);
     }
     stream.ensure_same_origin().await?;
     stream.target.reconfigure(&config).await?;
+    retention::note_stream(
+        stream.copier,
+        stream.basin,
+        (stream.name.as_str(), &stream.target),
+        policy,
+    )
+    .await;
     if !fencing_token.is_empty() && stream.target.fencing_token().await? != fencing_token {
         stream.copier.progress.note(&format!(
             "warning: {}/{}: the record that set the fencing token {fencing_token:?} is trimmed, so the target does \

@@ -1,6 +1,7 @@
 //! Moves records: a read session feeds an append session, without waiting for each acknowledgement.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use futures::SinkExt;
 use futures::future::try_join;
@@ -9,6 +10,7 @@ use millrace_api::position::SeqNum;
 use millrace_api::proto::SequencedRecord;
 use millrace_http_client::{Error, Reader, Result};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::Stream;
 use crate::progress::Backlog;
@@ -16,10 +18,12 @@ use crate::records::{self, Digest, Digester};
 
 /// Metered bytes after which a round ends. A killed run has at most two rounds to compare again.
 const ROUND_BYTES: u64 = 256 << 20;
+/// Time after which a round ends. If a proxy cuts its request, its records have to be read from the source again.
+const ROUND_TIME: Duration = Duration::from_secs(15);
 /// Batches that may await their acknowledgement. They take no memory here once they are sent.
 const IN_FLIGHT_BATCHES: usize = 32;
 
-/// Copies records from the start of `range`, which is the target's tail, up to its end, a gap or [`ROUND_BYTES`].
+/// Copies records from the start of `range`, which is the target's tail, up to its end, a gap or a round's limits.
 /// Returns their digest, or `None` if the source does not have the first.
 pub async fn round(
     stream: &Stream<'_>,
@@ -37,7 +41,7 @@ pub async fn round(
 
     let send = async move {
         let mut digester = Digester::at(start);
-        let mut total = 0;
+        let (mut total, began) = (0, Instant::now());
         let mut next = Some(first);
         while let Some(batch) = next.take() {
             digester.add(&batch);
@@ -50,7 +54,7 @@ pub async fn round(
                 break;
             }
             total += bytes;
-            if total < ROUND_BYTES {
+            if total < ROUND_BYTES && began.elapsed() < ROUND_TIME {
                 next = batch_at(&mut reader, digester.end()).await?;
             }
         }

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use self::args::{At, BackupArgs, BackupCommand, Target};
 use self::console::{Console, Scratch, count, size, time_and_age, until_interrupted};
 use super::table::table;
+use crate::times;
 
 /// Runs the command. `false` if it found a problem in the target.
 ///
@@ -90,7 +91,10 @@ pub(super) async fn choose(
         .collect();
     let chosen = match at {
         None => listing.choose(None)?,
-        Some(At::Time(ms)) => listing.choose(Some(ms))?,
+        Some(At::Time(ms)) => {
+            console.note(&format!("--at is {}", times::described(ms, env.now_ms())));
+            listing.choose(Some(ms))?
+        }
         Some(At::Id(id)) => {
             let found = listing.backups.into_iter().find(|backup| backup.id == id);
             found.with_context(|| {
@@ -169,7 +173,7 @@ async fn run_verify(
 }
 
 async fn run_prune(target: &Target, options: PruneOptions, env: &Env) -> anyhow::Result<()> {
-    let dry_run = options.dry_run;
+    let (dry_run, keep) = (options.dry_run, times::in_words(options.keep.as_secs()));
     // Opened for reading first in any case, which refuses a directory that does not exist.
     let mut archive = open(&target.from, env)?;
     if !dry_run {
@@ -182,7 +186,7 @@ async fn run_prune(target: &Target, options: PruneOptions, env: &Env) -> anyhow:
         text += &backups_table(&pruned.removed);
     }
     text += &format!(
-        "{} {} and {} ({} of objects); {} kept\n",
+        "{} {} and {} ({} of objects); {} kept, for --keep {keep}\n",
         if dry_run { "would delete" } else { "deleted" },
         count(pruned.removed.len() as u64, "backup"),
         count(pruned.files, "file"),

@@ -68,7 +68,8 @@ pub enum ClusterCommand {
     },
     /// List the streams of a basin and the placement of the active ones
     Streams {
-        /// Basin name
+        /// Basin name, and optionally what the streams' names start with
+        #[arg(value_name = "BASIN[/PREFIX]")]
         basin: String,
         /// List only streams whose name starts with this prefix
         #[arg(long, value_name = "TEXT", default_value = "")]

@@ -7,6 +7,7 @@ use crate::admin::client::Failure;
 use crate::admin::pb;
 use crate::admin::render;
 use crate::admin::status::ClusterStatus;
+use crate::prefixes;
 
 /// Streams of one answer.
 const PAGE: u32 = 1000;
@@ -42,6 +43,12 @@ impl Session {
     }
 
     pub(super) async fn streams(&mut self, basin: &str, prefix: &str, limit: u64) -> anyhow::Result<()> {
+        let path = basin.strip_prefix("s2://").unwrap_or(basin);
+        let (basin, prefix) = match path.split_once('/') {
+            Some(both) if prefix.is_empty() => both,
+            Some(_) => bail!("give the prefix only once: as BASIN/PREFIX or with --prefix"),
+            None => (path, prefix),
+        };
         let status = self.look().await?;
         let mut streams = Vec::new();
         let mut start_after = String::new();
@@ -72,6 +79,9 @@ impl Session {
         }
         let (json, text) = render::streams(&streams);
         self.print(&json, &text)?;
+        if let Some(mistake) = prefixes::mistake(prefix, Some(basin)).filter(|_| streams.is_empty()) {
+            self.progress.note(&format!("millrace: warning: {mistake}"));
+        }
         if more {
             self.progress.note(&format!(
                 "showing only the first {limit} streams; narrow the list with --prefix or raise --limit"

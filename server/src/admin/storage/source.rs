@@ -25,8 +25,8 @@ use tonic::Status;
 
 use super::args::Source;
 use crate::admin::client::{CallError, Client, NO_TIMEOUT};
-use crate::admin::pb;
 use crate::admin::service::maintenance::{Maintenance, SweepEvents, VerifyEvents};
+use crate::admin::{dev_nodes, pb};
 
 /// Time for the replica stores to show their markers.
 const ZONES_PATIENCE: Duration = Duration::from_secs(5);
@@ -56,7 +56,9 @@ impl Worker {
     pub async fn new(source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
         let is_here = match (&source.reach.data_dir, &source.store, &source.express) {
             (None, None, _) => false,
-            (Some(dir), None, None) => !socket::is_served(&socket_in(dir)),
+            (Some(dir), None, None) => {
+                !socket::is_served(&socket_in(dir)) && dev_nodes::below(dir).is_empty()
+            }
             _ => true,
         };
         if is_here {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use millrace_api::access::{Groups, Names, Operation, Rights, Scope};
-use millrace_api::name::AccessTokenId;
+use millrace_api::name::{AccessTokenId, BasinName};
 
 use crate::admin::endpoint::EndpointArgs;
+use crate::prefixes;
 
 /// Issue, list and revoke access tokens, even if all tokens are lost
 ///
@@ -61,7 +62,7 @@ pub struct IssueArgs {
     #[arg(long, value_name = "NAMES", value_parser = names)]
     basins: Option<Names>,
 
-    /// Streams that the token can access: PREFIX or =NAME [default: all]
+    /// Streams that the token can access: PREFIX or =NAME, without the basin [default: all]
     #[arg(long, value_name = "NAMES", value_parser = names)]
     streams: Option<Names>,
 
@@ -126,8 +127,15 @@ impl IssueArgs {
         }
     }
 
-    /// Options that are valid, but probably not what was meant.
-    pub fn warnings(&self) -> Vec<String> {
+    /// The start of --streams, if that could be a basin's name.
+    pub fn basin_in_streams(&self) -> Option<BasinName> {
+        let (Names::Prefix(text) | Names::Exact(text)) = self.streams.as_ref()?;
+        let path = text.strip_prefix("s2://").unwrap_or(text);
+        path.split_once('/')?.0.parse().ok()
+    }
+
+    /// Options that are valid, but probably not what was meant. `existing` is [`Self::basin_in_streams`], if it exists.
+    pub fn warnings(&self, existing: Option<&str>) -> Vec<String> {
         let mut warnings = Vec::new();
         let scope = self.scope();
         if scope.access_tokens.is_none() && TOKEN_OPERATIONS.iter().any(|operation| scope.grants(*operation))
@@ -138,19 +146,26 @@ impl IssueArgs {
                     .to_owned(),
             );
         }
-        for (flag, names) in [
-            ("--basins", &self.basins),
-            ("--streams", &self.streams),
-            ("--access-tokens", &self.access_tokens),
+        let own = match &self.basins {
+            Some(Names::Prefix(name) | Names::Exact(name)) if !name.is_empty() => Some(name.as_str()),
+            _ => None,
+        };
+        let basin = existing.or(own);
+        for (flag, names, basin) in [
+            ("--basins", &self.basins, None),
+            ("--streams", &self.streams, basin),
+            ("--access-tokens", &self.access_tokens, None),
         ] {
-            if let Some(Names::Prefix(prefix)) = names
-                && prefix.ends_with('*')
-            {
-                warnings.push(format!(
-                    "{flag} {prefix:?} is a prefix, so its '*' is taken literally; leave it out to match all \
-                     names that begin with the rest"
-                ));
-            }
+            let mistake = match names {
+                Some(Names::Prefix(prefix)) => prefixes::mistake(prefix, basin),
+                Some(Names::Exact(name)) => basin
+                    .and_then(|basin| name.strip_prefix(basin)?.strip_prefix('/'))
+                    .map(|meant| {
+                        format!("the name {name:?} includes the basin's; did you mean \"={meant}\"?")
+                    }),
+                None => None,
+            };
+            warnings.extend(mistake.map(|mistake| format!("{flag}: {mistake}")));
         }
         warnings
     }
@@ -269,7 +284,7 @@ mod tests {
     fn unusable_token_operations_and_literal_stars_are_warned_of() {
         let warnings = |args: &[&str]| {
             let args = ["issue", "ci"].iter().chain(args);
-            Cli::try_parse_from(args).unwrap().issue.warnings().join("; ")
+            Cli::try_parse_from(args).unwrap().issue.warnings(None).join("; ")
         };
         assert_eq!(warnings(&[]), "");
         assert_eq!(warnings(&["--streams", "=a*", "--ops", "issue-access-token"]), "");
@@ -280,6 +295,9 @@ mod tests {
         assert!(warnings(&["--op-group-perms", "account=rw"]).contains("without --access-tokens"));
         for flag in ["--basins", "--streams", "--access-tokens"] {
             assert!(warnings(&[flag, "a*"]).starts_with(flag));
+        }
+        for streams in ["my-basin/eu/", "=my-basin/eu"] {
+            assert!(warnings(&["--basins", "=my-basin", "--streams", streams]).contains("did you mean"));
         }
     }
 }

@@ -20,7 +20,7 @@ use self::args::{IssueArgs, TokenArgs, TokenCommand};
 use super::api::{Api, Unavailable};
 use super::endpoint::Fallback;
 use super::table::table;
-use crate::output;
+use crate::{output, prefixes, times};
 
 const PATH: &str = "access-tokens";
 
@@ -34,7 +34,16 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
     let as_json = args.endpoint.reach.json;
     match args.command {
         TokenCommand::Issue(asked) => {
-            for warning in asked.warnings() {
+            let mut basin = asked.basin_in_streams();
+            if let Some(name) = &basin
+                && api
+                    .request(Method::GET, &format!("basins/{name}"), Vec::new())
+                    .await
+                    .is_err()
+            {
+                basin = None;
+            }
+            for warning in asked.warnings(basin.as_ref().map(|it| it.as_str())) {
                 output::note(&format!("millrace: warning: {warning}\n"));
             }
             let request = request(&asked, &env)?;
@@ -47,9 +56,16 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
                 format!("{}\n", issued.access_token)
             };
             output::print_secret(&line).context(lost)?;
+            if let (Some(expiry), Some(after)) = (&request.expires_at, asked.expires_in) {
+                let after = times::in_words(after.as_secs());
+                output::note(&format!("the token expires at {expiry} (in {after})\n"));
+            }
         }
         TokenCommand::List { prefix } => {
             let tokens = list(&api, &prefix).await?;
+            if let Some(mistake) = prefixes::mistake(&prefix, None).filter(|_| tokens.is_empty()) {
+                output::note(&format!("millrace: warning: {mistake}\n"));
+            }
             if as_json {
                 print_json(&json::to_vec(&ListAccessTokensResponse {
                     access_tokens: tokens,

@@ -1,4 +1,4 @@
-//! `millrace append`: pipelines batches through an append session.
+//! `millrace append`: pipelines batches through a series of short append sessions.
 //!
 //! A batch is sent again only if the server promises that it was not applied. So no record is stored twice, and the stored
 //! ones are a prefix of the input.
@@ -7,6 +7,7 @@ mod input;
 mod parser;
 mod rules;
 mod session;
+mod window;
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -26,11 +27,13 @@ use millrace_http_client::{Error, Resend};
 use millrace_server::admin::progress::Progress;
 use millrace_server::times;
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 
 use self::input::{Batches, Input, Interrupts};
 use self::parser::{Batch, Format, Parser};
 use self::rules::Rules;
 use self::session::{Mode, Session};
+use self::window::Window;
 use super::args::StreamPath;
 use super::connection::{Connection, Stream};
 use super::cursor::Source;
@@ -94,10 +97,11 @@ pub async fn run(args: AppendArgs) -> Result<()> {
             "millrace: warning: readers of a text stream join its records; pass --format text to keep line breaks",
         );
     }
-    // Neither request is needed where the server would refuse the first batch.
+    // Neither request is needed where the server would refuse the first batch, unless blank lines are to be skipped.
+    let needs_type = batches > 1 || matches!(format, Format::Lines | Format::Text);
     rules.requires_json = match &source.content_type {
         Some(content_type) => content_type.is_json(),
-        None => batches > 1 && stream.query(async || stream.api.requires_json().await).await?,
+        None => needs_type && stream.query(async || stream.api.requires_json().await).await?,
     };
     rules.requires_timestamps = format == Format::Json && requires_timestamps(&stream).await?;
     if rules.requires_json || rules.requires_timestamps {
@@ -143,6 +147,7 @@ struct Appender {
     /// While there is one, `unacknowledged` has been sent and may be stored. Without one, none of it is stored.
     session: Option<Session>,
     unacknowledged: VecDeque<Unacknowledged>,
+    window: Window,
     appended: Appended,
     backoff: Backoff,
     progress: Progress,
@@ -164,6 +169,9 @@ impl Appender {
         let mut ended = None;
         loop {
             if self.unacknowledged.is_empty() {
+                if let Some(session) = self.session.take_if(|it| it.input_until().is_none()) {
+                    session.close().await;
+                }
                 if let Some(ended) = ended {
                     return ended;
                 }
@@ -174,20 +182,21 @@ impl Appender {
                     connected = self.reconnect(source) => connected?,
                 }
             }
-            let has_room = self.unacknowledged.len() < self.mode.in_flight_max();
+            let (has_room, input_until) = (
+                self.has_room(),
+                self.session.as_ref().and_then(Session::input_until),
+            );
             tokio::select! {
                 // A session that has ended while it was idle must be noticed before it gets another batch.
                 biased;
                 Some(ack) = async { Some(self.session.as_mut()?.next_ack().await) } => match ack {
-                    Ok(range) => {
-                        self.acknowledged(range)?;
-                        if let Some(session) = self.session.take_if(|_| self.mode == Mode::OneBatch) {
-                            session.close().await;
-                        }
-                    }
+                    Ok(range) => self.acknowledged(range)?,
                     Err(error) => self.session_ended(error).await?,
                 },
                 () = stop.reach(1), if ended.is_none() => ended = Some(Err(interrupted())),
+                Some(()) = async { sleep_until(input_until?).await; Some(()) } => {
+                    self.session.iter_mut().for_each(Session::end_input);
+                }
                 batch = batches.next(), if ended.is_none() && has_room => match batch {
                     Some(Ok(batch)) => self.submit(batch)?,
                     Some(Err(error)) => ended = Some(Err(Exit::Invalid.because(error))),
@@ -195,6 +204,13 @@ impl Appender {
                 },
             }
         }
+    }
+
+    fn has_room(&self) -> bool {
+        let in_flight: u64 = self.unacknowledged.iter().map(|it| it.metered_bytes).sum();
+        self.session.as_ref().is_none_or(|it| it.input_until().is_some())
+            && self.unacknowledged.len() < self.mode.in_flight_max()
+            && in_flight < self.window.bytes(Instant::now())
     }
 
     fn submit(&mut self, batch: Batch) -> Result<()> {
@@ -235,6 +251,7 @@ impl Appender {
             .pop_front_if(|batch| range.start.checked_add(batch.records) == Some(range.end));
         let batch = batch
             .ok_or_else(|| Exit::Other.because("the server acknowledged other records than were sent"))?;
+        self.window.acknowledged(batch.metered_bytes, Instant::now());
         let appended = &mut self.appended;
         appended.records += batch.records;
         appended.metered_bytes += batch.metered_bytes;

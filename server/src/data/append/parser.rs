@@ -114,13 +114,13 @@ impl Parser {
         Ok(())
     }
 
-    /// `None` for a blank line between JSON records.
+    /// `None` for a blank line between JSON records or JSON values.
     fn record(&self) -> Result<Option<(AppendRecord, Option<u64>)>> {
         let line = &self.partial[..];
+        let is_blank = || str::from_utf8(line).is_ok_and(|line| text::trim(line).is_empty());
         let body = match self.format {
-            Format::Json if str::from_utf8(line).is_ok_and(|line| text::trim(line).is_empty()) => {
-                return Ok(None);
-            }
+            Format::Json if is_blank() => return Ok(None),
+            Format::Lines | Format::Text if self.rules.requires_json && is_blank() => return Ok(None),
             Format::Json => return json_line::parse(line).map(Some),
             Format::Lines => line
                 .strip_suffix(b"\r\n")

@@ -9,6 +9,7 @@ use millrace_api::proto::AppendAck;
 use millrace_http_client::{Error, Frames, Messages, Result};
 use prost::Message;
 use reqwest::Version;
+use tokio::time::Instant;
 
 use crate::data::connection::Stream;
 use crate::data::cursor::Source;
@@ -16,6 +17,8 @@ use crate::data::note;
 
 /// A session that is not accepted within this time is taken to be held back by a proxy.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a session takes batches. Proxies cut long requests, which would leave the batches in flight in doubt.
+const INPUT_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -39,6 +42,8 @@ pub struct Session {
     mode: Mode,
     frames: Frames,
     acks: Messages,
+    /// `None` once the input has ended.
+    input_until: Option<Instant>,
 }
 
 impl Session {
@@ -76,14 +81,30 @@ impl Session {
 
     async fn new(stream: &Stream, mode: Mode) -> Result<Self> {
         let (frames, acks) = stream.api.append_session(mode.in_flight_max()).await?;
-        Ok(Self { mode, frames, acks })
+        Ok(Self {
+            mode,
+            frames,
+            acks,
+            input_until: Some(Instant::now() + INPUT_TIME),
+        })
+    }
+
+    /// When to call [`end_input`](Self::end_input). `None` if the session takes no more batches.
+    pub fn input_until(&self) -> Option<Instant> {
+        self.input_until
+    }
+
+    /// Ends the request. The batches that were sent are still acknowledged.
+    pub fn end_input(&mut self) {
+        self.frames.close_channel();
+        self.input_until = None;
     }
 
     pub fn send(&mut self, frame: &Bytes) {
         // The queue holds all batches in flight. So this fails only if the session has ended, and its response says why.
         let _ = self.frames.try_send(Ok(frame.clone()));
         if self.mode == Mode::OneBatch {
-            self.frames.close_channel();
+            self.end_input();
         }
     }
 

@@ -14,6 +14,8 @@ use millrace_api::printable;
 use millrace_api::proto::SequencedRecord;
 use millrace_http_client::escaped;
 use millrace_server::admin::progress::Progress;
+use millrace_server::times;
+use millrace_server_base::env::Env;
 use rustix::fs::{FileType, fstat};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -146,6 +148,14 @@ async fn read(args: &ReadArgs) -> Result<()> {
     {
         note("millrace: warning: --from is after --until, so the range is empty");
     }
+    for (option, position) in [("--from", args.from), ("--until", args.until)] {
+        if let Some(Position::Time(ms)) = position.filter(|_| io::stderr().is_terminal()) {
+            note(&format!(
+                "{option} is {}",
+                times::described(ms, Env::system().now_ms())
+            ));
+        }
+    }
     if args.prefix {
         return prefix::read(args).await;
     }
@@ -158,6 +168,13 @@ async fn read(args: &ReadArgs) -> Result<()> {
     let stream = StreamName::new(name).map_err(|error| Exit::Invalid.because(error))?;
     let stream = args.connection.stream(&StreamPath { basin, stream }).await?;
     let tail = match stream.tail_by_reading().await {
+        Err(failure)
+            if failure.code == Some(ErrorCode::StreamNotFound) && stream.path.stream.contains('*') =>
+        {
+            return Err(Exit::NotFound.because(format!(
+                "{failure}; '*' is no wildcard, so to read several streams, give the start of their names and add --prefix"
+            )));
+        }
         Err(failure) if failure.code == Some(ErrorCode::StreamNotFound) && is_prefix(&stream).await => {
             return Err(Exit::NotFound.because(format!(
                 "{failure}; to read the streams that start with this name, add --prefix"

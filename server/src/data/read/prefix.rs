@@ -3,6 +3,9 @@
 //! To follow them, it lists their tails again and reads those that have moved. So it holds one session at most, and
 //! does not keep idle streams from expiring. Memory holds a page of the list, a batch, and a position per followed stream.
 //!
+//! `--last` counts back from the start of the command. The list is no snapshot, so on its later pages only timestamps
+//! show which records have arrived since.
+//!
 //! Nobody can read a deleted stream, so records that arrive just before its deletion are missed. A warning says so.
 
 use std::collections::BTreeMap;
@@ -11,15 +14,17 @@ use std::time::Duration;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{Rfc3339, StreamInfo, StreamSummary};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::position::SeqNum;
+use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::printable;
 use millrace_http_client::escaped;
-use tokio::time::sleep;
+use millrace_server::prefixes;
+use millrace_server_base::env::Env;
+use tokio::time::{Instant, sleep};
 
 use super::{Printer, ReadArgs};
 use crate::data::args::{Position, StreamPath};
 use crate::data::connection::Stream;
-use crate::data::cursor::Source;
+use crate::data::cursor::{Source, listed_tag};
 use crate::data::describe::Pages;
 use crate::data::failure::{Exit, Result};
 use crate::data::note;
@@ -33,13 +38,43 @@ struct Checkpoint {
     /// `None` until reading has started.
     next: Option<SeqNum>,
     tag: Option<u64>,
+    /// The tail up to which the stream was skipped, before its `tag` was known.
+    skipped: Option<StreamPosition>,
     /// The tail at the first attempt, from which `last` counts back.
     first_tail: Option<SeqNum>,
+    /// The start of the command, if records from then on may precede `first_tail`.
+    new_from: Option<Timestamp>,
     last: Option<u64>,
     /// Why the latest attempt failed.
     failed: Option<Exit>,
     /// The stream is closed, and was read to its end.
     is_complete: bool,
+}
+
+/// The start of a follower, by the server's clock.
+#[derive(Clone, Copy)]
+struct Start {
+    ms: Timestamp,
+    at: Instant,
+}
+
+impl Start {
+    /// Corrects the local clock only as far as the `date_ms` of the first response proves it wrong.
+    fn corrected(self, date_ms: Option<u64>) -> Self {
+        let ms = date_ms.map_or(self.ms, |date| {
+            self.ms.clamp(date.saturating_sub(self.elapsed_ms()), date + 999)
+        });
+        Self { ms, ..self }
+    }
+
+    fn elapsed_ms(self) -> u64 {
+        self.at.elapsed().as_millis() as u64
+    }
+
+    /// Whether the stream may have got records since. A timestamp in the future says nothing about that.
+    fn precedes(self, tail: StreamPosition) -> bool {
+        (self.ms..=self.ms + self.elapsed_ms() + 1000).contains(&tail.timestamp)
+    }
 }
 
 pub async fn read(args: &ReadArgs) -> Result<()> {
@@ -51,6 +86,10 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
             "each stream has its own sequence numbers, so with --prefix give a time, such as 1h or @1769860800000",
         ));
     }
+    let mut start = Start {
+        ms: Env::system().now_ms(),
+        at: Instant::now(),
+    };
     let ((basin, prefix), endpoint) = (&args.name, args.connection.endpoint().await?);
     let mut printer = Printer::new(args);
     // The creation time tells a stream from an earlier one of the same name.
@@ -63,15 +102,23 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
             basin,
             &format!("prefix={}&summary=true", escaped(prefix)),
         );
-        let mut has_match = false;
+        let (mut has_match, mut is_first_page) = (false, is_first_pass);
         // A stream that appears later has only new records.
         let last = args.last.filter(|_| is_first_pass);
         while let Some(page) = next_page(&mut pages, args.follow).await? {
+            if is_first_page {
+                start = start.corrected(pages.date_ms);
+            }
             for info in page {
                 has_match = true;
                 let key = (info.name.clone(), info.created_at);
+                let is_late = args.follow && (!is_first_page || info.summary.is_none());
+                let may_have_grown =
+                    is_late && info.summary.as_ref().is_none_or(|it| start.precedes(it.tail));
+                let last = last.filter(|_| !may_have_grown || info.created_at.0 < start.ms);
                 let mut checkpoint = previous.remove(&key).unwrap_or(Checkpoint {
                     last,
+                    new_from: last.filter(|_| may_have_grown).map(|_| start.ms),
                     ..Checkpoint::default()
                 });
                 let path = StreamPath {
@@ -91,6 +138,7 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
                     checkpoints.insert(key, checkpoint);
                 }
             }
+            is_first_page = false;
             if checkpoints.len() > FOLLOWED_STREAMS_MAX {
                 return Err(Exit::Invalid.because(format!(
                     "cannot follow more than {FOLLOWED_STREAMS_MAX} streams; use a longer prefix"
@@ -99,8 +147,10 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
         }
         warn_of_deleted(basin, &previous);
         if is_first_pass && !has_match {
+            let mistake = prefixes::mistake(prefix, Some(basin.as_str())).map(|it| format!("; {it}"));
             note(&format!(
-                "millrace: warning: no stream's name starts with {basin}/{prefix}"
+                "millrace: warning: no stream's name starts with {basin}/{prefix}{}",
+                mistake.unwrap_or_default()
             ));
         }
         if !args.follow || printer.is_done() {
@@ -144,6 +194,24 @@ async fn next_page(pages: &mut Pages<'_>, follows: bool) -> Result<Option<Vec<St
     }
 }
 
+/// Fails if the record before `tail` is now another one. Without an earlier tag, only this shows a restore.
+async fn check_not_replaced(stream: &Stream, tail: StreamPosition) -> Result<()> {
+    let Some(last) = tail.seq_num.checked_sub(1) else {
+        return Ok(());
+    };
+    let found = stream.query(async || stream.api.read(last, 1).await).await?;
+    if found
+        .iter()
+        .any(|it| it.seq_num == last && it.timestamp != tail.timestamp)
+    {
+        return Err(Exit::Other.because(format!(
+            "the stream was restored while the command ran, and has lost records before {}; read it again",
+            tail.seq_num
+        )));
+    }
+    Ok(())
+}
+
 impl Checkpoint {
     /// Catches up, and reports a failure of this stream alone. Returns its exit code if the stream is given up.
     async fn visit(
@@ -157,7 +225,8 @@ impl Checkpoint {
         }
         let (path, follows, failed_before) = (&stream.path, printer.args.follow, self.failed.take());
         let Err(failure) = self.catch_up(stream, info, printer).await else {
-            self.is_complete = info.summary.as_ref().is_some_and(|it| it.closed);
+            let is_at_end = |it: &StreamSummary| it.closed && self.next == Some(it.tail.seq_num);
+            self.is_complete = info.summary.as_ref().is_some_and(is_at_end);
             return Ok(None);
         };
         self.failed = Some(failure.exit);
@@ -193,16 +262,15 @@ impl Checkpoint {
             && self.has_nothing_to_read(summary, args.from)
         {
             self.next = Some(summary.tail.seq_num);
-            if self.tag.is_none() && args.follow && summary.tail.seq_num > 0 {
-                self.tag = Source::listed(stream, info.created_at, None).await?.tag();
-            }
+            self.skipped = Some(summary.tail).filter(|_| self.tag.is_none());
             return Ok(());
         }
         // Before any read, which could create a deleted stream again.
-        let source = Source::listed(stream, info.created_at, self.tag).await?;
-        if let Some(next) = self.next {
-            stream.query(async || source.check_identity(next).await).await?;
+        let source = Source::listed(stream, info, self.tag, self.next.unwrap_or(0)).await?;
+        if let Some(tail) = self.skipped.filter(|_| source.tag() != listed_tag(info)) {
+            check_not_replaced(stream, tail).await?;
         }
+        self.skipped = None;
         let tail = match &info.summary {
             Some(summary) => summary.tail.seq_num,
             None => stream.tail_by_reading().await?,
@@ -215,8 +283,11 @@ impl Checkpoint {
             }
             Some(next) => next..tail,
             None => {
-                args.range(&source, self.last, *self.first_tail.get_or_insert(tail))
-                    .await?
+                let mut end = *self.first_tail.get_or_insert(tail);
+                if let Some(ms) = self.new_from {
+                    end = end.min(stream.locate(Position::Time(ms)).await?);
+                }
+                args.range(&source, self.last, end).await?
             }
         };
         printer.expected = self.next.or(self.last.map(|_| range.start));
@@ -232,7 +303,7 @@ impl Checkpoint {
         let is_early = matches!(from, Some(Position::Time(from)) if summary.tail.timestamp < from);
         match self.next {
             Some(next) => next == summary.tail.seq_num,
-            None => summary.records == 0 || self.last == Some(0) || is_early,
+            None => summary.records == 0 || (self.last == Some(0) && self.new_from.is_none()) || is_early,
         }
     }
 }

@@ -200,3 +200,36 @@ async fn a_suggested_command_reaches_the_same_server() {
         $M list --url $url"#;
     assert_eq!(shell.ok(script).await, "test-basin/s\nother-basin\ntest-basin\n");
 }
+
+#[tokio::test]
+async fn commands_say_which_retention_and_time_they_chose() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    for (args, said) in [
+        ("show $B", "7d (infinite for"),
+        (
+            "create $B/typed --content-type text/plain --json",
+            "retention: infinite",
+        ),
+        ("create $B/watch --watch a/", "retention: 1h"),
+        ("update $B --retention 30d", "retention: 30d"),
+        ("create $S --ttl 1h", "retention: 30d"),
+        ("update $B/watch --retention default", "retention: 1h"),
+        ("update $B/typed --retention default", "retention: 30d"),
+        ("create $S --if-not-exists --retention 1d", "is 30d, not 1d"),
+        ("create $B --if-not-exists --retention 1d", "is 30d, not 1d"),
+        ("trim $S --before 6m", "Z (6 minutes ago)"),
+        (
+            "token issue t --expires-in 6m --data-dir node-data",
+            "(in 6 minutes)",
+        ),
+        ("backup create --to file://$PWD/b --data-dir node-data", ""),
+        ("backup prune --from file://$PWD/b --keep 6m", "6 minutes"),
+        (
+            "restore --from file://$PWD/b --stream $S --as $B/t --to $S2_BASIN_ENDPOINT --to-token $S2_ACCESS_TOKEN",
+            "had in the backup: 30days",
+        ),
+    ] {
+        let ran = shell.run(&format!("$M {args}")).await.assert_ok();
+        assert!(ran.says(said), "{ran:?}");
+    }
+}

@@ -77,3 +77,20 @@ async fn a_file_with_a_line_that_the_stream_would_refuse_appends_nothing() {
         .await;
     unforeseen.assert_fails("line 2001: ");
 }
+
+#[tokio::test]
+async fn blank_lines_are_skipped_only_for_a_json_stream() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    let script = r#"
+        printf '1\n\n \r\n2\n\n' > lines
+        $M create $S --content-type application/json
+        token=$($M token issue writer --ops append --url $S2_ACCOUNT_ENDPOINT)
+        $M append $S lines; $M append $S lines --token $token; cat lines | $M append $S --token $token
+        $M append $B/plain lines --token $token
+        $M read $S --raw; $M read $B/plain | wc -l"#;
+    assert_eq!(shell.ok(script).await, "1212125\n");
+    shell
+        .run(r"printf '\n\n{' | $M append $S")
+        .await
+        .assert_fails("line 3: ");
+}

@@ -1,7 +1,9 @@
 //! The data commands, as a shell runs them.
 
 mod config;
+mod dev;
 mod input;
+mod long_uploads;
 mod prefix;
 mod proxies;
 

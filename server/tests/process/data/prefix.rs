@@ -1,6 +1,7 @@
 //! `read --prefix`.
 
-use http::StatusCode;
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
 
 use super::{QUICK_DELETION, RECREATE, Shell, is_session};
 
@@ -120,4 +121,54 @@ async fn a_follower_warns_of_a_deleted_stream_unless_it_has_read_it_to_its_close
     shell.ok("$M delete $B/closed; $M delete $B/open").await;
     follower.logged("test-basin/open was deleted").await.unwrap();
     assert!(!follower.output().contains("closed"), "{}", follower.output());
+}
+
+#[tokio::test]
+async fn a_follower_gets_what_arrives_while_it_lists_and_reads_no_idle_stream() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    let fill = r#"curl -fsZ "$S2_BASIN_ENDPOINT/v1/streams/[100-219]/records" -H "s2-basin: $B" \
+        --json '{"records":[{"body":"old"}]}'"#;
+    shell.ok(fill).await;
+    let mut requests = 0;
+    let is_second_page = |request: &mut Request<Incoming>| {
+        requests += 1;
+        request.uri().to_string().ends_with("start_after=199")
+    };
+    let race = "seq 2 | $M append $B/219; echo 3 | $M append $B/new";
+    let ran = shell
+        .run_with_race(
+            "read $B --prefix --follow --last 0 --count 3",
+            is_second_page,
+            race,
+            None,
+        )
+        .await;
+    assert_eq!(
+        ran.assert_ok().stdout.replace("test-basin/", ""),
+        "new\t3\n219\t1\n219\t2\n"
+    );
+    assert!(requests < 20, "{requests}");
+}
+
+#[tokio::test]
+async fn a_prefix_in_another_spelling_is_explained() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    shell.ok("echo 1 | $M append $B/p/1").await;
+    for args in [
+        "list $B/'p/*'",
+        "read $B/'p/*' --prefix",
+        "create $B/w1 --watch 'p/*'",
+        "create $B/w2 --watch $B/p/",
+        "token issue t --streams $B/p/ --data-dir node-data",
+        "token list --prefix 'p/*' --data-dir node-data",
+        "cluster streams $B --prefix $B/p/ --data-dir node-data",
+    ] {
+        let ran = shell.run(&format!("$M {args}")).await.assert_ok();
+        assert!(ran.says(r#"did you mean "p/"?"#), "{ran:?}");
+    }
+    shell.run("$M read $B/'p/*'").await.assert_fails("add --prefix");
+    let ran = shell.run("$M cluster streams $B/p/ --data-dir node-data").await;
+    ran.assert_prints("p/1");
+    let ran = shell.run("echo 1 | $M append $B/'p/*'; $M list $B/'p/*'").await;
+    assert!(!ran.assert_prints("p/*").says("warning"));
 }

@@ -1,0 +1,73 @@
+//! Operator commands find the nodes of `millrace dev`.
+
+use millrace_jepsen::live::process::Process;
+
+use super::Shell;
+use crate::support::Scratch;
+
+/// Starts `dev` in the shell's directory, on a loopback address that no other test uses.
+async fn start(args: &str, last_line: &str) -> (Shell, Process) {
+    let shell = Shell {
+        scratch: Scratch::new("dev").unwrap(),
+        url: String::new(),
+        has_http1_proxy: false,
+        proxy_name: "test",
+    };
+    shell.ok("printf %040d 7 > token").await;
+    let mut command = shell.command(&format!("exec $M dev {args}"));
+    let mut process = Process::spawn(&mut command, &shell.scratch.path().join("log")).unwrap();
+    process.logged(last_line).await.unwrap();
+    (shell, process)
+}
+
+const PRELUDE: &str = r#"
+    unset S2_ACCESS_TOKEN; millrace() { $M "$@"; }
+    eval "$(grep '^  export S2' log)""#;
+const WITH_SOCKET: &str = r#"
+    $M token list; $M location list; $M top streams; $M storage verify; $M health
+    $M usage --data-dir millrace-data; $M backup create --to file://$PWD/backups"#;
+
+#[tokio::test]
+async fn commands_find_a_cluster_also_after_a_kill() {
+    let (shell, mut dev) = start(
+        "--nodes 3 --auth tokens --root-token-file token --http-addr 127.0.63.1:18080",
+        "Ctrl-C",
+    )
+    .await;
+    let script = format!(
+        r#"{PRELUDE}
+        until $M cluster status; do sleep 0.2; done
+        $M cluster nodes --data-dir millrace-data/node-2
+        {WITH_SOCKET}
+        kill -9 $(cat millrace-data/node-1.pid)
+        until $M token list; do sleep 0.2; done
+        status=$(grep 'cluster status' log); cd /; eval "$status" > $OLDPWD/status || true"#
+    );
+    let ran = shell.run(&script).await;
+    dev.terminate().await.unwrap();
+    ran.assert_ok();
+    shell.ok("grep -i node status").await;
+}
+
+#[tokio::test]
+async fn commands_find_the_home_of_several_locations_and_say_so() {
+    let (shell, mut dev) = start(
+        "--locations us,eu --auth tokens --root-token-file token --http-addr 127.0.63.2:18080",
+        "are joined",
+    )
+    .await;
+    let ran = shell
+        .run(&format!("{PRELUDE}; $M cluster status {WITH_SOCKET}"))
+        .await;
+    dev.terminate().await.unwrap();
+    assert!(ran.assert_prints("eu").says("location-us;"));
+}
+
+#[tokio::test]
+async fn commands_find_a_node_in_memory_by_the_exported_url() {
+    let (shell, _dev) = start("--ephemeral --tls-self < <(tail -f /dev/null --pid $$)", "Ctrl-C").await;
+    let ran = shell
+        .run(&format!("{PRELUDE}; $M location list; $M health"))
+        .await;
+    ran.assert_prints("healthy");
+}
