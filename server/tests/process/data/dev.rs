@@ -36,11 +36,11 @@ async fn commands_find_a_cluster_also_after_a_kill() {
     .await;
     let script = format!(
         r#"{PRELUDE}
-        until $M cluster status; do sleep 0.2; done
+        until $M cluster status; do [ $SECONDS -lt 50 ]; sleep 0.2; done
         $M cluster nodes --data-dir millrace-data/node-2
         {WITH_SOCKET}
         kill -9 $(cat millrace-data/node-1.pid)
-        until $M token list; do sleep 0.2; done
+        until $M token list; do [ $SECONDS -lt 50 ]; sleep 0.2; done
         status=$(grep 'cluster status' log); cd /; eval "$status" > $OLDPWD/status || true"#
     );
     let ran = shell.run(&script).await;
