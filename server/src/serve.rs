@@ -1,6 +1,7 @@
 //! Runs a node in this process, for `millrace dev`, `millrace server` and `millrace lite`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::Context;
 use millrace_server::output;
@@ -12,12 +13,16 @@ use millrace_server_node::config::{
 use millrace_server_node::node::cache::Cache;
 use millrace_server_node::node::{Ended, Node, NodeError};
 use millrace_server_node::telemetry;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{memory, misplaced, once, open_files, otel, signals};
+use crate::{memory, misplaced, once, open_files, otel, signals, socket_activation};
 
 /// The log filter of `millrace dev`, whose banner replaces the warning about CORS.
 pub const DEV_LOG: &str = "warn,openraft=error,millrace_server_node::node::warnings::cors=off";
+
+/// Time for a start that is interrupted to refuse the requests that it holds.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The command that runs the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,7 +71,10 @@ pub fn run(
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let stop = stop_signal(mode)?;
-        let env = surroundings();
+        let mut env = surroundings();
+        if mode == Mode::Server {
+            env.network = socket_activation::network(&config, env.network)?;
+        }
         signals::reload_on_hangup(env.process.clone())?;
         let (scheme, express) = (scheme(&config.tls), config.express.is_some());
         if config.is_cache() {
@@ -88,12 +96,10 @@ pub fn run(
         let node = tokio::select! {
             node = &mut start => node.map_err(start_failure)?,
             () = &mut stop => {
-                // Storage that is down can keep a start waiting; nothing was accepted yet.
-                if !has_to_leave {
-                    return Ok(());
-                }
                 interrupt.cancel();
-                return match start.await {
+                // Storage that is down can keep a start waiting, and nothing was applied yet.
+                let patience = if has_to_leave { Duration::MAX } else { INTERRUPT_TIMEOUT };
+                return match timeout(patience, start).await.unwrap_or(Err(NodeError::Interrupted)) {
                     Ok(node) => outcome(node.run(async {}).await),
                     Err(NodeError::Interrupted) => Ok(()),
                     Err(error) => Err(start_failure(error)),
@@ -152,7 +158,7 @@ pub fn stop_signal(mode: Mode) -> anyhow::Result<impl Future<Output = ()>> {
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => (),
-            _ = interrupt.recv() => (),
+            _ = interrupt.recv() => socket_activation::expect_restart(),
             () = terminal_closed, if mode != Mode::Server => (),
         }
     })

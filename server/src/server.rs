@@ -7,8 +7,8 @@ use millrace_server::output;
 use millrace_server_node::config::Settings;
 use millrace_server_node::node;
 
-use crate::container;
 use crate::serve::{self, Mode};
+use crate::{container, socket_activation};
 
 pub const AFTER_HELP: &str = "These are the common settings. Run `millrace server --help` for all of them.";
 pub const AFTER_LONG_HELP: &str = "\
@@ -67,7 +67,11 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
             );
         }
     }
+    let stop_timeout = settings.stop_timeout;
     let mut config = serve::resolve(settings, Mode::Server)?;
+    if let Some(timeout) = stop_timeout.or_else(|| socket_activation::stop_timeout(&config)) {
+        config.stop_timeout = timeout;
+    }
     if !args.check {
         return serve::run(config, Mode::Server, async { Ok(()) }, |_| ());
     }

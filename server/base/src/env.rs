@@ -41,6 +41,11 @@ pub trait Listener: Send + Sync {
     async fn accept(&self) -> io::Result<(BoxedIo, SocketAddr)>;
     /// The address with the actual port.
     fn local_addr(&self) -> io::Result<SocketAddr>;
+    /// Makes the port refuse new connections. Returns how long to go on accepting those that have begun, which closing
+    /// the port would reset after their clients have sent a request.
+    fn refuse_new_connections(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 #[async_trait]
@@ -244,18 +249,27 @@ const BACKLOG: u32 = 4096;
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 256 * 1024;
 
+/// Time for a TCP handshake that has begun.
+const HANDSHAKE_TIME: Duration = Duration::from_millis(250);
+const LOOPBACK_HANDSHAKE_TIME: Duration = Duration::from_millis(10);
+
+/// Opens a TCP port of this machine.
+pub fn listen_tcp(addr: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    let socket = match addr {
+        SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
 struct TcpNetwork;
 
 #[async_trait]
 impl Network for TcpNetwork {
     async fn listen(&self, addr: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        let socket = match addr {
-            SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
-        };
-        socket.set_reuseaddr(true)?;
-        socket.bind(addr)?;
-        Ok(Box::new(socket.listen(BACKLOG)?))
+        Ok(Box::new(listen_tcp(addr)?))
     }
 
     async fn listen_in(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
@@ -289,6 +303,22 @@ impl Listener for tokio::net::TcpListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         tokio::net::TcpListener::local_addr(self)
     }
+
+    /// Binds the port to a network interface that does not exist. Linux then refuses each SYN, but completes the
+    /// handshakes that have begun. Without that option, the queue is only emptied before the port closes.
+    fn refuse_new_connections(&self) -> Duration {
+        #[cfg(target_os = "linux")]
+        {
+            let nowhere = std::num::NonZeroU32::new(i32::MAX as u32);
+            if let Err(error) = socket2::SockRef::from(self).bind_device_by_index_v4(nowhere) {
+                tracing::info!(%error, "cannot refuse new connections early; closing the port may reset some");
+            }
+        }
+        match self.local_addr() {
+            Ok(addr) if addr.ip().is_loopback() => LOOPBACK_HANDSHAKE_TIME,
+            _ => HANDSHAKE_TIME,
+        }
+    }
 }
 
 #[async_trait]
@@ -321,6 +351,23 @@ mod tests {
             let connected = std::net::TcpStream::connect_timeout(&addr, std::time::Duration::from_secs(30));
             assert!(connected.is_ok(), "connection {number}: {connected:?}");
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_port_that_refuses_new_connections_still_has_its_queued_ones() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let listener = TcpNetwork.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let mut queued = TcpNetwork.connect(&addr).await.unwrap();
+        listener.refuse_new_connections();
+        let refused = TcpNetwork.connect(&addr).await.err().unwrap();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        let (mut accepted, _) = listener.accept().await.unwrap();
+        drop(listener);
+        queued.write_u8(7).await.unwrap();
+        assert_eq!(accepted.read_u8().await.unwrap(), 7);
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub struct RequestContext {
     pub(crate) stream_config: Option<Arc<Named<StreamConfig>>>,
     /// Keeps the request's streams from expiring. `None` for the node's own requests.
     pub(crate) holds: Option<Arc<RequestHolds>>,
+    /// A long poll ends at once, because the node that has forwarded it is stopping.
+    pub must_not_wait: bool,
 }
 
 /// The streams with a TTL that one request uses.
@@ -93,6 +95,7 @@ impl RequestContext {
             import: None,
             stream_config: None,
             holds: None,
+            must_not_wait: false,
         });
         &INTERNAL
     }

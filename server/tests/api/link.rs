@@ -15,6 +15,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use millrace_api::access::Scope;
+use millrace_server_base::env::Env;
 use millrace_server_service::clusters::PEER_PATH;
 use millrace_testkit::http_client;
 use millrace_testkit::wait::eventually;
@@ -41,6 +42,8 @@ struct Faults {
     /// Answers everything with 404, like a proxy that no longer knows the name.
     is_misrouted: AtomicBool,
     connections: AtomicUsize,
+    /// Fails the next request about a stream.
+    fails_once: AtomicBool,
 }
 
 struct Linked {
@@ -59,6 +62,9 @@ async fn pass(
         |name: &str| parts.uri.path() == PEER_PATH && body.starts_with(format!("{{\"{name}\"").as_bytes());
     if faults.is_misrouted.load(Relaxed) || parts.uri.path().contains("provoking") {
         return StatusCode::NOT_FOUND.into_response();
+    }
+    if parts.uri.path().contains("/streams/") && faults.fails_once.swap(false, Relaxed) {
+        return StatusCode::BAD_GATEWAY.into_response();
     }
     let is_poll = is_call("poll");
     if is_call("revoke")
@@ -84,7 +90,11 @@ async fn pass(
 
 async fn linked() -> Linked {
     let (home, member, faults) = (located("us"), located("eu"), Arc::<Faults>::default());
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = Env::system()
+        .network
+        .listen(([127, 0, 0, 1], 0).into())
+        .await
+        .unwrap();
     let home_url = format!("http://{}", listener.local_addr().unwrap());
     let client = http_client::builder().http2_prior_knowledge().build().unwrap();
     let proxy = axum::Router::new()
@@ -168,6 +178,23 @@ async fn a_proxys_answer_retires_a_connection_only_if_the_client_did_not_provoke
     assert!(new_connections(&api.on("provoking")).await <= 1);
     faults.is_misrouted.store(true, Relaxed);
     assert!(new_connections(&api).await >= 9);
+}
+
+#[tokio::test]
+async fn a_lost_read_is_sent_again_but_no_append() {
+    let Linked { home, member, faults } = linked().await;
+    let api = root(&home)
+        .new_basin(json!({}))
+        .await
+        .new_stream(json!({}))
+        .await
+        .moved_to(member.addr);
+    faults.fails_once.store(true, Relaxed);
+    api.append(crate::http::support::input(&["x"]))
+        .await
+        .refused("other");
+    faults.fails_once.store(true, Relaxed);
+    assert_eq!(api.tail().await.seq_num, 0);
 }
 
 #[tokio::test]

@@ -5,6 +5,10 @@ from hosts import HANG_SECONDS, PACKAGE
 from page import ROOT, sections
 
 BACKUP = sections("operate/backup.md")
+# One connection for each request, and no retry. It notes each status and its seconds.
+WRITER = """while [ ! -e /run/enough ]; do
+    curl -s -o /dev/null -w '%{http_code} %{time_total}\\n' localhost:8080/b/my-basin/v1/stream/load --json 1
+done > /run/answers"""
 
 
 class Package(Deployment):
@@ -40,6 +44,27 @@ class Package(Deployment):
         self.power_off("a", HANG_SECONDS)
         self.boot("a")
         self.serves_after("rmdir /var/backups/millrace; systemctl try-restart millrace")
+
+    def test_restart_and_upgrade_fail_no_request_and_a_stopped_node_stays_stopped(self) -> None:
+        self.on("a", "curl -f -X PUT localhost:8080/b/my-basin/v1/stream/load --json []")
+        self.on("a", "dpkg-deb --raw-extract dist/*.deb next; sed -i 's/^Version: .*/&+next/' next/DEBIAN/control")
+        self.on("a", f"dpkg-deb --build -Znone next; cat > writer <<'END'\n{WRITER}\nEND")
+        self.on("a", "systemd-run --unit writer bash /root/writer")
+        for code in [*3 * ["systemctl restart millrace"], "apt-get install --yes ./next.deb"]:
+            pid = self.unit("MainPID")
+            self.serves_after(code)
+            self.assertNotEqual(self.unit("MainPID"), pid)
+        self.until("a", "touch /run/enough; ! systemctl is-active writer")
+        answers = [line.split() for line in self.on("a", "cat /run/answers").splitlines()]
+        self.assertEqual({status for status, _ in answers}, {"204"})
+        self.assertEqual(len(self.client("a", "millrace read my-basin/load").split()), len(answers))
+        print(f"{len(answers)} appends; the longest took {max(float(seconds) for _, seconds in answers):.2f} s")
+        self.on("a", f"sed -i s/:8080/:8090/ {CONFIG}; systemctl restart millrace")
+        self.until("a", "curl -f localhost:8090/health")
+        refused = "status=0; curl -s localhost:{}/health || status=$?; [ $status = 7 ]"
+        self.on("a", refused.format(8080))
+        self.on("a", f"systemctl stop millrace; {refused.format(8090)}")
+        self.assertEqual(self.unit("ActiveState"), "inactive")
 
     def test_upgrade_remove_and_purge(self) -> None:
         self.on("a", f"sed -i s/^#auth/auth/ {CONFIG}; echo MILLRACE_LOCATION=edited >> /etc/millrace/environment")

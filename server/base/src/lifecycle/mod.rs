@@ -22,6 +22,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 pub struct Lifecycle {
     ready: CancellationToken,
     draining: CancellationToken,
+    refusing: CancellationToken,
     /// Why.
     left_behind: Arc<OnceLock<String>>,
     cordoned: Arc<AtomicBool>,
@@ -54,9 +55,25 @@ impl Lifecycle {
         self.ready.cancel();
     }
 
-    /// From now on, new requests are refused, and sessions end once their accepted inputs are acknowledged.
+    /// Begins the stop. Sessions end once their accepted inputs are acknowledged, and long polls stop waiting. All other
+    /// requests are still served.
     pub fn drain(&self) {
         self.draining.cancel();
+    }
+
+    /// The time for clients is over: new requests and those that still wait get `server_draining`.
+    pub fn refuse_requests(&self) {
+        self.drain();
+        self.refusing.cancel();
+    }
+
+    pub fn is_refusing(&self) -> bool {
+        self.refusing.is_cancelled()
+    }
+
+    /// Resolves after [`Self::refuse_requests`]. Cancel safe.
+    pub async fn refusing(&self) {
+        self.refusing.cancelled().await;
     }
 
     pub fn is_ready(&self) -> bool {

@@ -25,7 +25,7 @@ const PROBES_END_WITHIN: Duration = Duration::from_secs(1);
 
 /// A cache whose ports are open. It is ready once the leader names it to the nodes of its availability zone.
 pub struct Cache {
-    http: Server,
+    http: Arc<Server>,
     lifecycle: Lifecycle,
     state: CacheState,
     stop: CancellationToken,

@@ -80,9 +80,12 @@ use crate::data_dir::{DataDir, DataDirError, socket_in};
 /// A node that starts waits so long for its Express zones to show what they are, and serves without those that do not.
 const ZONES_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A worker that has released its channels refuses forwarded requests for this long, until the other nodes know of the
+/// A node that has released its channels refuses forwarded requests for this long, until the other nodes know of the
 /// release. An append that is on a link when it closes has an unknown outcome.
 const LINGER: Duration = Duration::from_millis(500);
+
+/// Time for clients to receive the refusals of their requests, before their connections are closed.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
 /// How long a node that is to stop waits for another to lead.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -166,7 +169,7 @@ pub struct Node {
     backups: Backups,
     runner: TaskRunner,
     lifecycle: Lifecycle,
-    http: Server,
+    http: Arc<Server>,
     traffic: Traffic,
     /// For the owner of the data directory.
     socket: Option<Server>,
@@ -175,6 +178,14 @@ pub struct Node {
     tasks: JoinSet<()>,
     /// `None` without a collector.
     traces: Option<Exports>,
+}
+
+/// What a start opens before its port.
+struct Files {
+    data_dir: Option<DataDir>,
+    certificates: Certificates,
+    declaration: Option<Declaration>,
+    init_text: Option<String>,
 }
 
 /// They end in this order when the node stops.
@@ -224,6 +235,43 @@ impl Node {
             None => None,
         };
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;
+        let http = port.http.clone();
+        let files = Files {
+            data_dir,
+            certificates,
+            declaration,
+            init_text,
+        };
+        // Held requests get their refusals also while the start waits for a store.
+        let refuse_when_interrupted = async {
+            interrupt.cancelled().await;
+            http.stop(REFUSAL_TIME).await;
+            std::future::pending().await
+        };
+        let started = tokio::select! {
+            biased;
+            started = Box::pin(Self::start_behind(port, files, config, env, &interrupt)) => started,
+            never = refuse_when_interrupted => never,
+        };
+        if started.is_err() {
+            http.stop(REFUSAL_TIME).await;
+        }
+        started
+    }
+
+    /// The steps from an open port on.
+    async fn start_behind(
+        port: Port,
+        Files {
+            data_dir,
+            certificates,
+            declaration,
+            init_text,
+        }: Files,
+        config: NodeConfig,
+        env: Env,
+        interrupt: &CancellationToken,
+    ) -> Result<Self, NodeError> {
         recover::refuse_fenced(&config, &env).await?;
         recover::refuse_abandoned(&config, data_dir.as_ref(), &env).await?;
         let space = Space::new(&config.space());
@@ -296,7 +344,7 @@ impl Node {
             }
             if role.is_transient() {
                 // The leader assigns channels to a registered worker before it is ready.
-                lifecycle.drain();
+                lifecycle.refuse_requests();
                 stop.channels.cancel();
                 if tokio::time::timeout(channels_timeout, stop.owning.lock())
                     .await
@@ -324,7 +372,7 @@ impl Node {
         context: NodeContext,
         membership: Membership,
         monitor: Monitor,
-        http: Server,
+        http: Arc<Server>,
         declaration: Option<Declaration>,
         unused_run: &mut Option<Run>,
     ) -> Result<Self, NodeError> {
@@ -498,7 +546,7 @@ impl Node {
                     self.runner.stop().await;
                     audit::flush(self.frontend.audit()).await;
                 }
-                tracing::info!("stopping: rejecting new requests and finishing accepted ones");
+                tracing::info!("stopping: refusing new connections and finishing accepted requests");
                 let clients_timeout = self.config.stop_timeout;
                 self.end(clients_timeout).await;
                 tracing::info!("stopped");
@@ -509,23 +557,30 @@ impl Node {
                     why = NodeError::Superseded.to_string();
                 }
                 tracing::error!(why, "fatal error; stopping the node");
-                self.end(Duration::from_secs(1)).await;
+                self.lifecycle.refuse_requests();
+                self.end(REFUSAL_TIME).await;
                 Ended::Failed(why)
             }
         }
     }
 
-    /// Sessions end once what they accepted is answered, then channels write out what they hold, then metadata.
-    async fn end(mut self, clients_timeout: Duration) {
-        let role = self.role();
-        let leaves = role.is_transient() && !self.lifecycle.has_left_cluster();
-        self.lifecycle.drain();
-        self.stop.tasks.cancel();
+    /// Answers the requests of the open connections. Those that still wait shortly before the timeout are refused.
+    async fn finish_clients(&self, timeout: Duration) {
+        let mut stopped = std::pin::pin!(self.http.stop(timeout));
+        let patience = timeout.saturating_sub(REFUSAL_TIME).max(timeout / 2);
+        let is_late = tokio::time::timeout(patience, &mut stopped).await.is_err();
+        self.lifecycle.refuse_requests();
+        if is_late {
+            stopped.await;
+        }
+    }
+
+    /// The others need not find out by themselves that their leader has gone.
+    async fn step_down(&self) {
         self.frontend.clock.remember().await;
         let uptime = self.frontend.ttls.record_uptime(self.frontend.in_cluster);
         // Without it, TTLs only end later.
         let _ = tokio::time::timeout(Duration::from_secs(1), uptime).await;
-        // The others need not find out by themselves that their leader has gone.
         match tokio::time::timeout(HAND_OVER_TIMEOUT, self.meta.hand_over()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -535,6 +590,15 @@ impl Node {
                 tracing::info!("leadership transfer timed out; the remaining voters will elect a leader");
             }
         }
+    }
+
+    /// Clients get their answers, then channels write out what they hold, then metadata.
+    async fn end(mut self, clients_timeout: Duration) {
+        let role = self.role();
+        let leaves = role.is_transient() && !self.lifecycle.has_left_cluster();
+        self.lifecycle.drain();
+        self.stop.tasks.cancel();
+        futures::future::join(self.finish_clients(clients_timeout), self.step_down()).await;
         if let Some(socket) = self.socket {
             socket.stop(Duration::ZERO).await;
             if let Some(dir) = &self.config.data_dir {
@@ -542,7 +606,6 @@ impl Node {
                 let _ = std::fs::remove_file(socket_in(dir));
             }
         }
-        self.http.stop(clients_timeout).await;
         audit::finish(self.frontend.audit(), &self.audit_run).await;
         self.stop.channels.cancel();
         if !self.ownership.is_finished()
@@ -555,7 +618,7 @@ impl Node {
             );
             self.ownership.abort();
         }
-        if leaves && role == Role::Worker {
+        if self.frontend.in_cluster && role != Role::Frontend && !self.lifecycle.has_left_cluster() {
             tokio::time::sleep(LINGER).await;
         }
         self.usage.finish().await;

@@ -1,12 +1,13 @@
 //! Opens the HTTP port at the beginning of the start, so that probes can tell a node that waits from a dead one.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::tls::Tls;
-use millrace_server_protocols::listener::Server;
+use millrace_server_protocols::listener::{Hold, Server};
 use millrace_server_protocols::web;
 use millrace_server_service::traffic::Traffic;
 use millrace_server_service::traffic::access_log::AccessLog;
@@ -18,11 +19,14 @@ use crate::config::NodeConfig;
 /// A former process may release its port a moment after the data directory.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
+/// Requests wait for the node during this first part of its start. Proxies wait for a response for 30 to 60 seconds, and
+/// after a longer start clients do better with another node.
+const HOLD_TIME: Duration = Duration::from_secs(15);
 
 /// The HTTP port of a node that is starting.
 pub(super) struct Port {
-    /// Refuses API requests until it is switched to the API.
-    pub http: Server,
+    /// Holds or refuses API requests until it is switched to the API.
+    pub http: Arc<Server>,
     /// What its health checks report.
     pub lifecycle: Lifecycle,
     /// Counts its requests, also those that it refuses during the start.
@@ -47,8 +51,15 @@ impl Port {
             }
             sleep(PAUSE).await;
         };
+        let (hold, counted) = (
+            Hold::new(HOLD_TIME, config.memory.clients.requests / 4),
+            Some(traffic.clone()),
+        );
         let http = listener
-            .and_then(|it| Server::start_counting(it, tls, router, config.connections, Some(traffic.clone())))
+            .and_then(|it| {
+                Server::start_for_clients(it, tls, router, config.connections, counted, Some(hold))
+            })
+            .map(Arc::new)
             .map_err(|cause| NodeError::Listen { addr, cause })?;
         tracing::info!(http = %http.local_addr(), "starting; answering only health checks");
         Ok(Self {

@@ -1,4 +1,4 @@
-//! Forwards requests to the other clusters of an account, at most once.
+//! Forwards requests to the other clusters of an account. Only a read can be sent twice.
 //!
 //! Both clusters authenticate the client. The protocols say where a request belongs, and `relay` moves its bytes.
 
@@ -7,13 +7,15 @@ pub(crate) mod outcome;
 mod relay;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Request, StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::future::{Either, select};
+use futures::{FutureExt, StreamExt, stream};
 use http_body::Body as _;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::BasinName;
@@ -71,6 +73,9 @@ pub(crate) struct Envelope {
     /// See [`with_end_mark`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_end_mark: bool,
+    /// See [`RequestContext::must_not_wait`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    must_not_wait: bool,
 }
 
 /// What a relay must know of a request to end it cleanly.
@@ -104,8 +109,11 @@ pub(crate) async fn open_envelope(entrance: &Entrance, parts: &mut Parts) -> Res
     let envelope = envelope
         .filter(|_| !sender.is_invited)
         .ok_or_else(|| refused(format!("invalid {ENVELOPE} header")))?;
-    if let (Some(ctx), Some(client)) = (parts.extensions.get_mut::<RequestContext>(), envelope.client) {
-        ctx.set_address(client);
+    if let Some(ctx) = parts.extensions.get_mut::<RequestContext>() {
+        ctx.must_not_wait = envelope.must_not_wait;
+        if let Some(client) = envelope.client {
+            ctx.set_address(client);
+        }
     }
     if envelope.is_http_10 {
         parts.version = Version::HTTP_10;
@@ -158,15 +166,66 @@ pub(crate) async fn destination(
     }
 }
 
+/// A request that belongs to another cluster, apart from its head and body.
+#[derive(Clone)]
+pub(crate) struct Route {
+    pub peer: Peer,
+    pub target: Target,
+    pub shape: Shape,
+    /// These two are for the [`Envelope`].
+    pub origin: Option<String>,
+    pub default_basin: Option<BasinName>,
+}
+
+/// Like [`send`], for a request of [`Kind::Read`]. It sends the request once more if the first is lost before its response, or
+/// if this node stops. The other cluster then answers a long poll at once.
+pub(crate) async fn read(
+    entrance: &Entrance,
+    access: Access,
+    route: Route,
+    mut parts: Parts,
+    body: Bytes,
+) -> Result<Response, ServiceError> {
+    parts.headers.remove(header::CONTENT_LENGTH);
+    let attempt = |must_not_wait| {
+        let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
+        send_once(entrance, access.clone(), route.clone(), request, must_not_wait)
+    };
+    let is_lost =
+        |error: &ServiceError| matches!(error.code(), Some(ErrorCode::Unavailable | ErrorCode::HotServer));
+    if let Either::Right((sent, _)) = select(pin!(access.drained()), pin!(attempt(false))).await {
+        let response = sent?;
+        if !response.as_ref().is_err_and(is_lost) {
+            return response;
+        }
+    }
+    Box::pin(attempt(access.drained().now_or_never().is_some())).await?
+}
+
 /// Returns the other cluster's response, whatever its status.
 pub(crate) async fn send(
     entrance: &Entrance,
     access: Access,
-    (peer, target): (Peer, Target),
-    shape: Shape,
-    (origin, default_basin): (Option<String>, Option<BasinName>),
+    route: Route,
     request: Request<Body>,
 ) -> Result<Response, ServiceError> {
+    send_once(entrance, access, route, request, false).await?
+}
+
+/// The outer error means that nothing was sent.
+async fn send_once(
+    entrance: &Entrance,
+    access: Access,
+    Route {
+        peer,
+        target,
+        shape,
+        origin,
+        default_basin,
+    }: Route,
+    request: Request<Body>,
+    must_not_wait: bool,
+) -> Result<Result<Response, ServiceError>, ServiceError> {
     let (mut parts, body) = request.into_parts();
     let basin = match &target {
         Target::Basin(basin) => Some(basin.clone()),
@@ -183,6 +242,7 @@ pub(crate) async fn send(
         client,
         is_http_10: parts.version == Version::HTTP_10,
         wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),
+        must_not_wait,
     };
     parts.extensions.clear();
     for name in DROPPED_HEADERS {
@@ -239,7 +299,7 @@ pub(crate) async fn send(
     let (request, lease) = opened.await.inspect_err(|_| {
         pool.failures.inc();
     })?;
-    Relay {
+    let relay = Relay {
         entrance: entrance.clone(),
         access,
         pool,
@@ -247,9 +307,8 @@ pub(crate) async fn send(
         shape,
         target,
         _lease: lease,
-    }
-    .start(request, (!is_complete).then_some(intake))
-    .await
+    };
+    Ok(relay.start(request, (!is_complete).then_some(intake)).await)
 }
 
 /// Ends a response of unknown length with a mark that the forwarder removes. HAProxy ends a response normally when its node

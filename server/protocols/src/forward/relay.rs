@@ -281,7 +281,7 @@ impl Relay {
         let response = tokio::select! {
             biased;
             response = response => response,
-            () = self.access.drained(), if self.shape.kind == Kind::Read => return Err(ServiceError::draining()),
+            () = self.access.refusing(), if self.shape.kind == Kind::Read => return Err(ServiceError::draining()),
         };
         let (mut parts, body) = match response {
             Err(error) if outcome::proves_not_applied(&error) => {
@@ -363,6 +363,8 @@ impl Relay {
         output: &Output,
     ) -> End {
         let (mut drained, mut stops) = (pin!(self.access.drained().fuse()), false);
+        // TanStack's reader fails if a response ends before its first `control` event.
+        let mut may_stop = self.shape.framing != Some(Framing::DurableEvents);
         // A complete response may be followed by a reset, which only stops the upload.
         while !body.is_end_stream() {
             if stops && unsent.boundary.as_ref().is_none_or(Boundary::is_reached) {
@@ -370,12 +372,13 @@ impl Relay {
             }
             tokio::select! {
                 biased;
-                () = &mut drained, if is_endless => stops = true,
+                () = &mut drained, if is_endless && may_stop => stops = true,
                 data = body.data() => {
                     let Some(data) = data.transpose().map_err(|error| self.lost(error))? else {
                         return body.trailers().await.map_err(|error| self.lost(error));
                     };
                     stream.heard();
+                    may_stop |= !data.is_empty();
                     let len = unsent.boundary.as_mut().map_or(data.len(), |it| it.advance(&data, stops));
                     if unsent.buffer.as_ref().is_some_and(|it| !it.add(len)) {
                         // The listener breaks the response off.

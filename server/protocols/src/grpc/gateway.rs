@@ -1,10 +1,11 @@
 //! Sends gRPC calls to the cluster that they belong to. The basin is in their first message.
 
-use axum::body::Body;
+use axum::body::{Body, BodyDataStream};
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
+use futures::stream::Fuse;
 use futures::{StreamExt, stream};
 use millrace_api::access::Operation::*;
 use millrace_api::name::BasinName;
@@ -15,7 +16,7 @@ use prost::Message;
 
 use super::compression;
 use super::methods::Method;
-use crate::forward::{self, Framing, Kind, Shape, Target};
+use crate::forward::{self, Framing, Kind, Route, Shape, Target};
 
 /// Every request has its basin in this field, or the message that opens an append session.
 #[derive(Message)]
@@ -40,12 +41,7 @@ pub(super) async fn route(
             | GetDefaultLocation | SetDefaultLocation,
         ) => Target::Home,
         Some(_) => {
-            let mut rest = body.into_data_stream().fuse();
-            let first = tokio::select! {
-                biased;
-                first = rest.next() => first,
-                () = access.drained() => return Err(ServiceError::draining()),
-            };
+            let (first, rest) = first_message(&access, method, body).await?;
             let basin = first.as_ref().and_then(|it| basin(it.as_ref().ok()?, method));
             body = Body::from_stream(stream::iter(first).chain(rest));
             basin.map_or(Target::Anywhere, Target::Basin)
@@ -70,17 +66,50 @@ pub(super) async fn route(
             framing: Some(Framing::Grpc),
             kind,
         };
+        let route = Route {
+            peer,
+            target,
+            shape,
+            origin: None,
+            default_basin: None,
+        };
+        if kind == Kind::Read {
+            let (first, rest) = first_message(&access, method, body).await?;
+            body = match (
+                first,
+                first_message(&access, method, Body::from_stream(rest)).await?.0,
+            ) {
+                (Some(Ok(only)), None) => {
+                    return Box::pin(forward::read(entrance, access, route, parts, only)).await;
+                }
+                // The other cluster refuses it.
+                (first, second) => Body::from_stream(stream::iter(first.into_iter().chain(second))),
+            };
+        }
         return Box::pin(forward::send(
             entrance,
             access,
-            (peer, target),
-            shape,
-            (None, None),
+            route,
             Request::from_parts(parts, body),
         ))
         .await;
     }
     Ok(local.run(Request::from_parts(parts, body)).await)
+}
+
+/// Also returns the rest of the body.
+async fn first_message(
+    access: &Access,
+    method: Method,
+    body: Body,
+) -> Result<(Option<Result<Bytes, axum::Error>>, Fuse<BodyDataStream>), ServiceError> {
+    let mut rest = body.into_data_stream().fuse();
+    tokio::select! {
+        biased;
+        first = rest.next() => Ok((first, rest)),
+        () = access.drained(), if method.is_append_session() => Err(ServiceError::draining()),
+        () = access.refusing() => Err(ServiceError::draining()),
+    }
 }
 
 fn basin(messages: &Bytes, method: Method) -> Option<BasinName> {

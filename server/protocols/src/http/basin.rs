@@ -32,7 +32,12 @@ impl Basin {
                 ));
             }
             (Some(name), _) | (None, Some(name)) => name,
-            (None, None) => return Err(Failure::bad_header("the s2-basin header is missing")),
+            (None, None) => {
+                return Err(Failure::bad_header(
+                    "the s2-basin header is missing. A Durable Streams client needs the path /b/BASIN/v1/stream/NAME, or \
+                     default-basin on the server",
+                ));
+            }
         };
         BasinName::new(name)
             .map(Self)

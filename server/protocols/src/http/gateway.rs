@@ -9,6 +9,7 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
@@ -20,7 +21,7 @@ use tower::{Layer, Service, ServiceExt};
 
 use super::basin::{Basin, default_basin};
 use super::{App, durable, links, routes};
-use crate::forward::{self, Envelope, Framing, Kind, Shape, Target};
+use crate::forward::{self, Envelope, Framing, Kind, Route, Shape, Target};
 use crate::web::failure::Failure;
 use crate::web::media::{self, ContentType, Protocol};
 use crate::web::{hosts, reply};
@@ -141,15 +142,17 @@ impl Gateway {
         let default_basin = (parts.method == Method::PUT)
             .then(|| default_basin(&parts, &self.app))
             .flatten();
-        let mut response = forward::send(
-            entrance,
-            access,
-            (peer, target),
+        let route = Route {
+            peer,
+            target,
             shape,
-            (origin, default_basin),
-            Request::from_parts(parts, body),
-        )
-        .await?;
+            origin,
+            default_basin,
+        };
+        let mut response = match shape.kind {
+            Kind::Read => Box::pin(forward::read(entrance, access, route, parts, Bytes::new())).await?,
+            _ => forward::send(entrance, access, route, Request::from_parts(parts, body)).await?,
+        };
         localize(&mut response, shape, version);
         Ok(Either::Right(response))
     }

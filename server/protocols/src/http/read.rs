@@ -115,7 +115,7 @@ async fn events(
                 Some(event) => event.map_err(|error| call.access.redact_error(error))?,
                 None => return Ok(nothing_left()),
             },
-            why = call.access.ended() => return Err(why.into()),
+            why = call.access.aborted() => return Err(why.into()),
         });
     }
     let mut events = sse::Events::new(format, seen.filter(|_| !is_reset));

@@ -153,7 +153,12 @@ pub(super) fn stream_of_records(path: &str) -> Option<&str> {
 /// The labels of an append or a read. The listener needs them before routing, to count sessions, and what a starting node
 /// refuses. `unary` is the protocol of a request that is not a session.
 pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Action, Protocol)> {
-    if durable::is_route(request.uri().path()) {
+    // S2's API has neither a `POST` nor a query at the alias.
+    let is_alias = || {
+        (request.method() == Method::POST || request.uri().query().is_some())
+            && durable::alias::is_possible(request)
+    };
+    if durable::is_route(request.uri().path()) || is_alias() {
         let is_sse = durable::asks_for_events(request.uri());
         return match *request.method() {
             Method::POST => Some((Action::Unary(Append), unary)),

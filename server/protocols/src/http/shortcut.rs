@@ -31,8 +31,9 @@ impl Shortcut {
         self.0.app.entrance.clusters().is_from_cluster(headers)
     }
 
-    /// Starts the request's handler and takes the request, or leaves it as it is for the router.
+    /// Starts the request's handler and takes the request, or leaves it for the router.
     pub(crate) fn take(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
+        durable::alias::resolve(request, &self.0.app);
         if !request.headers().contains_key(header::AUTHORIZATION) {
             return self.handler(request);
         }

@@ -151,7 +151,7 @@ mod tests {
             });
             ([("content-type", content_type)], Body::from_stream(body))
         };
-        let routes = Routes::new(Router::new().route("/", any(slow)));
+        let routes = Routes::new(Router::new().route("/", any(slow)), None);
         let (peer, (client, server)) = (Peer::alone(), duplex(64 * 1024));
         tokio::spawn(serve(server, routes, peer.clone(), 75 * SECOND));
         (client, peer)

@@ -146,13 +146,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
         let mut last_call = rare(last_call);
         let mut follower: Option<Box<Follower>> = None;
         let ended = poll_fn(|cx| {
-            if last_call.poll_unpin(cx).is_ready() {
-                Pin::new(&mut http).graceful_shutdown();
-            }
             loop {
                 // `poll_without_shutdown` would end before the last response has left hyper's buffer.
                 if let Poll::Ready(ended) = http.poll_unpin(cx) {
                     return Poll::Ready(ended.map(|()| None));
+                }
+                // Only now, because hyper closes an idle connection without looking for a request.
+                if last_call.poll_unpin(cx).is_ready() {
+                    Pin::new(&mut http).graceful_shutdown();
+                    continue;
                 }
                 if follower.is_some() && self.hangup.take_flushed() {
                     return Poll::Ready(Ok(follower.take()));
@@ -464,7 +466,7 @@ mod tests {
             .route("/events/{first}/{end}", get(events))
             .route("/slow", get(slow));
         let idle_timeout = ConnectionLimits::default().idle_timeout;
-        let served = tokio::spawn(serve(server, Routes::new(router), peer, idle_timeout));
+        let served = tokio::spawn(serve(server, Routes::new(router, None), peer, idle_timeout));
         (client, served, shutdown)
     }
 

@@ -121,7 +121,7 @@ mod tests {
     async fn send(slots: &Budget, text: &str) -> DuplexStream {
         let ((mut client, server), peer) = (duplex(1 << 20), Peer::alone());
         let io = HeadLimited::new(server, peer.clone(), slots.of(Client::Local));
-        let routes = Routes::new(Router::new().route("/", get(|| async {})));
+        let routes = Routes::new(Router::new().route("/", get(|| async {})), None);
         tokio::spawn(serve(io, routes, peer, Duration::from_secs(75)));
         client.write_all(text.as_bytes()).await.unwrap();
         sleep(Duration::from_millis(10)).await;

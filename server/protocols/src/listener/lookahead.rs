@@ -108,7 +108,10 @@ mod tests {
             });
             reply::stream(media::EVENT_STREAM, Body::from_stream(events))
         };
-        (Routes::new(Router::new().route("/", get(respond))), produced)
+        (
+            Routes::new(Router::new().route("/", get(respond)), None),
+            produced,
+        )
     }
 
     #[tokio::test(start_paused = true)]

@@ -53,6 +53,7 @@ use self::long_head::HeadLimited;
 use self::peer::Peer;
 use self::places::Places;
 use self::reset::ResetOnCut;
+pub use self::routes::Hold;
 use self::routes::Routes;
 use self::sniff::Sniffed;
 use self::split_head::SplitHeadLimited;
@@ -86,20 +87,21 @@ impl Server {
         router: Router,
         limits: ConnectionLimits,
     ) -> io::Result<Self> {
-        Self::start_counting(listener, tls, router, limits, None)
+        Self::start_for_clients(listener, tls, router, limits, None, None)
     }
 
-    /// The same, with every request of the API counted in `traffic`.
-    pub fn start_counting(
+    /// The same, with every request of the API counted in `traffic`. With `hold`, requests wait for [`Self::switch_to`].
+    pub fn start_for_clients(
         listener: Box<dyn Listener>,
         tls: Option<Tls>,
         router: Router,
         limits: ConnectionLimits,
         traffic: Option<Traffic>,
+        hold: Option<Hold>,
     ) -> io::Result<Self> {
         let server = Self {
             addr: listener.local_addr()?,
-            routes: Routes::new(router),
+            routes: Routes::new(router, hold),
             places: Places::new(limits),
             connections: TaskTracker::new(),
             shutdown: CancellationToken::new(),
@@ -147,10 +149,11 @@ impl Server {
         self.addr
     }
 
-    /// Accepts no more connections and requests, lets those under way finish, and after `wait` closes the rest. No
-    /// connection is left when this returns.
-    pub async fn stop(self, wait: Duration) {
+    /// Refuses new connections, answers the requests on the others, and after `wait` closes the rest. No connection is
+    /// left when this returns.
+    pub async fn stop(&self, wait: Duration) {
         self.shutdown.cancel();
+        self.routes.end_hold();
         self.connections.close();
         if tokio::time::timeout(wait, self.connections.wait()).await.is_err() {
             // Without a wait, not even the acceptor has had the time to end.
@@ -192,6 +195,11 @@ impl Acceptor {
             () = self.shutdown.cancelled() => {}
             () = self.places.make_room() => {}
             () = self.accept() => {}
+        }
+        let time = self.listener.refuse_new_connections();
+        if !time.is_zero() && !self.cut.is_cancelled() {
+            // The timeout accepts what is ready before it looks at the time, and no task budget may interrupt that.
+            let _ = tokio::time::timeout(time, tokio::task::unconstrained(self.accept())).await;
         }
     }
 
@@ -245,10 +253,12 @@ struct Connection {
     streams: Option<Budget>,
 }
 
-/// Ready when idle connections have been kept for long enough after `shutdown`.
+/// Ready when idle connections have been kept for long enough after `shutdown`. Poll the connection before this.
 async fn last_call(shutdown: &CancellationToken) {
     shutdown.cancelled().await;
     tokio::time::sleep(LAST_CALL).await;
+    // After a pause of this process, one more round of the I/O driver finds the requests that arrived meanwhile.
+    tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
 impl Connection {
@@ -271,8 +281,9 @@ impl Connection {
                 // Boxed, so that plain connections allocate no room for it.
                 let handshake = Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor().accept(io)));
                 let stream = tokio::select! {
+                    biased;
                     done = handshake => done??,
-                    () = peer.closing.cancelled() => return Ok(Sniffed::Closed),
+                    () = last_call(&peer.closing) => return Ok(Sniffed::Closed),
                 };
                 Box::new(stream) as BoxedIo
             }
@@ -292,6 +303,7 @@ impl Connection {
             Ok(sniffed)
         };
         tokio::select! {
+            biased;
             sniffed = sniffed => sniffed,
             () = last_call(&peer.closing) => Ok(Sniffed::Closed),
         }

@@ -389,8 +389,15 @@ async fn requests_that_a_starting_node_refuses_are_counted() {
     let listener = Env::system().network.listen(([127, 0, 0, 1], 0).into()).await;
     let starting = crate::web::starting(Lifecycle::default(), Cors::Off);
     let (limits, traffic) = (ConnectionLimits::default(), Traffic::new(None));
-    let server =
-        Server::start_counting(listener.unwrap(), None, starting, limits, Some(traffic.clone())).unwrap();
+    let server = Server::start_for_clients(
+        listener.unwrap(),
+        None,
+        starting,
+        limits,
+        Some(traffic.clone()),
+        None,
+    )
+    .unwrap();
     let url = |path: &str| format!("http://{}{path}", server.local_addr());
     let (http1, records) = (http_client::new(), url("/v1/streams/s/records"));
     let http2 = http_client::builder().http2_prior_knowledge().build().unwrap();

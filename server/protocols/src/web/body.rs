@@ -86,7 +86,8 @@ impl Kind {
 
     /// The memory that a decompressed body needs.
     fn memory(self, body: &[u8]) -> usize {
-        body.len() + self.overhead(|| 1 + body.iter().filter(|byte| **byte == b',').count())
+        // JSON lines are separated by line breaks.
+        body.len() + self.overhead(|| 1 + body.iter().filter(|byte| matches!(byte, b',' | b'\n')).count())
     }
 
     fn unreceived(self, why: Unreceived) -> Failure {

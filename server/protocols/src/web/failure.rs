@@ -84,6 +84,8 @@ impl Failure {
         let mut failure = Self::bad_path(if names.any(|name| name.contains('/')) {
             "no such route. A slash in a name must be encoded as %2F. If it was, a proxy has decoded it: make \
              the proxy pass the path unchanged (nginx: no path in proxy_pass)"
+        } else if !path.starts_with("/v1/") {
+            "no such route. S2's API is served under /v1, and Durable Streams under /v1/stream or /b/BASIN/v1/stream"
         } else {
             "no such route"
         });

@@ -89,7 +89,7 @@ pub(super) async fn cell(State(app): State<App>, request: Parts) -> Result<Respo
     access.see_cell()?;
     let report = tokio::select! {
         report = (app.overview)() => report?,
-        why = access.ended() => return Err(why.into()),
+        why = access.aborted() => return Err(why.into()),
     };
     Ok(reply::counted(&access.responses(), media::JSON, report)?)
 }

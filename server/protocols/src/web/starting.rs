@@ -1,4 +1,5 @@
-//! What the port answers until the node serves: health checks as always, and a retryable error to everything else.
+//! What the port answers until the node serves: health checks as always, and a retryable error to the requests that the
+//! listener cannot hold.
 
 use axum::Router;
 use axum::http::{HeaderMap, Method, StatusCode};

@@ -27,7 +27,7 @@ impl AppendGate {
             Some(lifecycle) => tokio::select! {
                 biased;
                 allowed = self.limited.may_append_within(bytes as u64, PATIENCE) => allowed?,
-                () = lifecycle.drained() => return Err(ServiceError::draining()),
+                () = lifecycle.refusing() => return Err(ServiceError::draining()),
             },
         }
         Ok(self.limited.storage_room()?.filter(|room| room.bytes == 0))

@@ -229,9 +229,7 @@ impl Access {
 
     /// Hands the request to another cluster, which then decides what a revocation does to it.
     pub fn forwarded(self, basin: Option<&BasinName>) -> Result<Self, ServiceError> {
-        if self.frontend.draining() {
-            return Err(ServiceError::draining());
-        }
+        self.frontend.admit()?;
         if let Some(basin) = basin {
             self.ctx.exchange.names(basin, None);
         }

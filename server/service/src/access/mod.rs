@@ -62,13 +62,32 @@ impl Access {
             .map(drop)
     }
 
-    /// Resolves when a request or a session has to end early, with the error that says why: the node stops, or the
-    /// caller's token is not valid any more. Cancel safe.
+    /// Resolves when a session has to end early, with the error that says why: the node stops, or the caller's token is
+    /// not valid any more. Cancel safe.
     pub async fn ended(&self) -> ServiceError {
         tokio::select! {
             () = self.frontend.drained() => ServiceError::draining(),
             why = self.ending() => why,
         }
+    }
+
+    /// The same for a request that a stopping node finishes while it has time.
+    pub async fn aborted(&self) -> ServiceError {
+        tokio::select! {
+            biased;
+            () = self.refusing() => ServiceError::draining(),
+            why = self.ending() => why,
+        }
+    }
+
+    /// Resolves when a stopping node has no time left. Cancel safe.
+    pub async fn refusing(&self) {
+        self.frontend.lifecycle().refusing().await;
+    }
+
+    /// Resolves when a long poll must stop waiting. Cancel safe.
+    pub async fn wait_ended(&self) {
+        self.frontend.wait_ended(&self.ctx).await;
     }
 
     /// Resolves when the caller's token or read link is not valid any more, or this cluster may no longer serve them.

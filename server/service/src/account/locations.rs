@@ -28,7 +28,7 @@ impl Accounts {
         request: LocationRequest,
         requires_tokens: bool,
     ) -> Result<LocationResponse, ServiceError> {
-        if self.lifecycle.is_draining() {
+        if self.lifecycle.is_refusing() {
             return Err(ServiceError::draining());
         }
         if !self.metadata.has_feature(Feature::Locations).await? {

@@ -260,6 +260,7 @@ impl Credential {
 }
 
 /// Another cluster, and how to call it.
+#[derive(Clone)]
 pub struct Peer {
     pub location: LocationName,
     pub url: String,

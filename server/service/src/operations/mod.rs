@@ -71,6 +71,7 @@ use self::fan_out::TailFanOut;
 use crate::account::Accounts;
 use crate::audit::Audit;
 use crate::clusters::Clusters;
+use crate::context::RequestContext;
 use crate::metadata::{Metadata, change_error, read_error};
 
 pub(crate) use self::basins::{page_limit, request_key};
@@ -189,7 +190,7 @@ impl Frontend {
         &self.lifecycle
     }
 
-    /// Whether a graceful stop has begun: new requests are refused with `server_draining`.
+    /// Whether a graceful stop has begun.
     pub fn draining(&self) -> bool {
         self.lifecycle.is_draining()
     }
@@ -199,13 +200,17 @@ impl Frontend {
         self.lifecycle.drained().await;
     }
 
-    /// Refuses new requests while the node stops.
+    /// Resolves when this request must stop waiting for new records. Cancel safe.
+    pub(crate) async fn wait_ended(&self, ctx: &RequestContext) {
+        if !ctx.must_not_wait {
+            self.drained().await;
+        }
+    }
+
+    /// Refuses a request once a stopping node has no time left for it.
     pub(crate) fn admit(&self) -> Result<(), ServiceError> {
-        if self.lifecycle.is_draining() {
-            Err(ServiceError::new(
-                ErrorCode::ServerDraining,
-                "this node is stopping",
-            ))
+        if self.lifecycle.is_refusing() {
+            Err(ServiceError::draining())
         } else {
             Ok(())
         }

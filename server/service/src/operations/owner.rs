@@ -61,7 +61,7 @@ impl Search {
                 return Ok(());
             }
         }
-        if Instant::now() + self.pause >= self.deadline || frontend.draining() {
+        if Instant::now() + self.pause >= self.deadline || frontend.lifecycle.is_refusing() {
             return Err(refusal_error(refused));
         }
         if let Refusal::NotHere { applied } = refused

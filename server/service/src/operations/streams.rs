@@ -248,7 +248,7 @@ impl Frontend {
 
     pub(super) fn require_room_for_stream(&self) -> Result<(), ServiceError> {
         // The init file and the audit pass, so that a full disk never keeps a node from starting.
-        if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
+        if !self.space.has_room_for_metadata() && (self.lifecycle.is_ready() || self.draining()) {
             let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
             return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
         }

@@ -32,7 +32,7 @@ fn url(api: &Api, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_read_of_several_pages_has_a_length_in_http_1_0() {
+async fn a_read_of_several_pages_has_a_length_where_a_proxy_could_hide_a_cut() {
     let api = Api::new().await;
     let (messages, bytes) = (json!(vec![7; 2500]).to_string(), "x".repeat(2_500_000));
     send(&api, "PUT json", &[JSON], &messages).await.expect(201);
@@ -49,6 +49,13 @@ async fn a_read_of_several_pages_has_a_length_in_http_1_0() {
             "{name}"
         );
         assert!(reply.body == *body, "{name}");
+        let proxied = Reply::of(
+            api.client
+                .get(url(&api, name))
+                .header("x-forwarded-for", "192.0.2.1"),
+        )
+        .await;
+        assert_eq!(proxied.header("content-length").is_some(), name != "json");
     }
 }
 
@@ -211,4 +218,125 @@ async fn a_follower_at_the_tail_gets_the_same_events_as_a_reader_that_comes_late
             }
         }
     }
+}
+
+#[tokio::test]
+async fn the_paths_after_a_bare_origin_mean_the_default_basin_unless_a_basin_is_named() {
+    let node = TestNode::start(|it| {
+        (it.default_basin, it.basin_domain) = (Some("the-default".into()), Some("b.example".into()));
+    });
+    let api = Api::on(&node).await;
+    let alias = |method: &str| {
+        let request = api
+            .client
+            .request(method.parse().unwrap(), format!("{}/streams/a%2Fb", api.base));
+        request.header(JSON.0, JSON.1)
+    };
+    Reply::of(alias("PUT")).await.expect(201);
+    Reply::of(alias("POST").body("1")).await.expect(204);
+    assert_eq!(Reply::of(alias("GET")).await.json(), json!([1]));
+    let default = Api {
+        basin: "the-default".into(),
+        ..api.clone()
+    };
+    assert_eq!(get(&default, "a/b").await.json(), json!([1]));
+    for (name, value) in [
+        ("s2-basin", api.basin.clone()),
+        ("host", format!("{}.b.example", api.basin)),
+    ] {
+        Reply::of(alias("GET").header(name, value))
+            .await
+            .expect_error(404, "stream_not_found");
+    }
+    let bare = api.client.get(api.base.replace("/v1", "/streams/a/b?offset=-1"));
+    assert_eq!(Reply::of(bare).await.json(), json!([1]));
+    Reply::of(alias("DELETE")).await.expect(204);
+}
+
+#[tokio::test]
+async fn a_client_with_another_root_is_told_the_right_one() {
+    let api = Api::new().await;
+    for path in ["/streams/runs%2Fr1", "/v1/streams/id", "/other/root"] {
+        let refused = Reply::of(api.client.put(api.base.replace("/v1", path))).await;
+        assert!(
+            refused.json()["message"]
+                .as_str()
+                .unwrap()
+                .contains("/b/BASIN/v1/stream"),
+            "{path}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn events_forbid_a_proxy_to_compress_them() {
+    let api = Api::new().await;
+    send(&api, "PUT s", &[JSON, CLOSE], "1").await.expect(201);
+    let events = get(&api, "s?offset=-1&live=sse").await;
+    assert_eq!(events.header("cache-control"), Some("no-cache, no-transform"));
+}
+
+#[tokio::test]
+async fn a_log_shipper_creates_its_stream_and_gets_one_message_per_line_only_if_it_asks() {
+    let (api, ndjson) = (
+        Api::new().await,
+        [("content-type", "application/x-ndjson"), ("stream-ttl", "600")],
+    );
+    let (line, body) = (
+        "POST s?create-stream=true&json-lines=true",
+        "{\"a\":1}\r\n\n[2]\n",
+    );
+    send(&api, "POST s?create-stream=true", &[JSON], "{")
+        .await
+        .expect(400);
+    send(&api, line, &ndjson, "\n").await.expect(400);
+    for line in ["POST s", "POST s?json-lines=true", "POST s?create-stream=false"] {
+        send(&api, line, &ndjson, body).await.expect(404);
+    }
+    send(&api, "POST s?create-stream=yes", &ndjson, body)
+        .await
+        .expect(400);
+    for reply in futures::future::join_all([(); 3].map(|()| send(&api, line, &ndjson, body))).await {
+        reply.expect(204);
+    }
+    send(&api, "POST s", &ndjson, body).await.expect(409);
+    let refused = send(&api, line, &ndjson, "3\nfour\n").await.expect(400);
+    assert!(refused.json()["message"].as_str().unwrap().contains("line 2"));
+    assert_eq!(
+        api.bodies("/streams/s/records?seq_num=0").await,
+        ["{\"a\":1}", "[2]"].repeat(3)
+    );
+    assert_eq!(
+        send(&api, "HEAD s", &[], "").await.header("stream-ttl"),
+        Some("600")
+    );
+}
+
+#[tokio::test]
+async fn a_post_creates_no_stream_without_the_permission() {
+    let node = crate::http::access_tokens::node(|_| {});
+    let root = crate::locations::root(&node).new_basin(json!({})).await;
+    let all = json!({"prefix": ""});
+    let scope = json!({"basins": all, "streams": all, "ops": ["append"]});
+    let issue = crate::transport::Call::Http(
+        reqwest::Method::POST,
+        "/v1/access-tokens",
+        json!({"id": "shipper", "scope": scope}),
+    );
+    let token = format!(
+        "Bearer {}",
+        root.ok(issue).await["access_token"].as_str().unwrap()
+    );
+    let api = Api {
+        basin: root.basin.clone(),
+        ..Api::at(node.addr)
+    };
+    send(
+        &api,
+        "POST s?create-stream=true",
+        &[JSON, ("authorization", &token)],
+        "1",
+    )
+    .await
+    .expect(403);
 }

@@ -11,7 +11,7 @@ mod connections;
 mod crowding;
 mod descriptions;
 mod dormant;
-mod durable;
+pub mod durable;
 mod durable_edges;
 mod encryption;
 mod frames;

@@ -4,15 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use millrace_server_base::env::Env;
 use millrace_server_node::node::Ended;
-use millrace_testkit::wait::PATIENCE;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{FaultStore, Faults, Op, Rule};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::*;
-use crate::http::support::input;
+use crate::http::durable::{JSON, get, offset, producer, send};
+use crate::http::support::{Api, input};
 use crate::node::TestNode;
 use crate::transport::*;
 
@@ -120,9 +123,8 @@ async fn a_stopping_node_acks_what_it_took_and_ends_sessions_and_waiting_reads()
             timeout(A_WHILE, session.next()).await.unwrap_err();
             gate.open();
         };
-        tokio::join!(unary.read("seq_num=0&wait=60"), stop)
-            .0
-            .refused("server_draining");
+        let (polled, ()) = tokio::join!(unary.read("seq_num=0&wait=60"), stop);
+        assert_eq!(polled.unwrap().records, []);
         assert_eq!(session.ack().await.start.seq_num, 1);
         session.failure().await.refused("server_draining");
         for follower in &mut followers {
@@ -130,4 +132,100 @@ async fn a_stopping_node_acks_what_it_took_and_ends_sessions_and_waiting_reads()
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_stopping_node_refuses_connections_but_serves_every_request_on_an_open_one() {
+    let mut node = TestNode::start(|it| it.stop_timeout = Some(PATIENCE * 5));
+    let (api, network) = (Api::on(&node).await, Env::system().network);
+    send(&api, "PUT s", &[JSON], "1").await.expect(201);
+    let (durable, addr) = (format!("/b/{}/v1/stream", api.basin), node.addr.to_string());
+    let requests = [
+        (format!("PUT {durable}/new"), "[1]", 201),
+        (format!("POST {durable}/s"), "2", 204),
+        (format!("GET {durable}/s"), "", 200),
+        (format!("GET {durable}/s?offset=-1&live=long-poll"), "", 200),
+        (format!("GET {durable}/s?offset=-1&live=sse"), "", 200),
+        (format!("HEAD {durable}/s"), "", 200),
+        ("POST /v1/streams".into(), r#"{"stream": "other"}"#, 201),
+        (
+            "POST /v1/streams/s/records".into(),
+            r#"{"records": [{"body": "3"}]}"#,
+            200,
+        ),
+        ("GET /v1/streams/s/records?seq_num=0&wait=60".into(), "", 200),
+        ("GET /v1/streams/s/records/tail".into(), "", 200),
+        ("GET /v1/basins".into(), "", 200),
+    ];
+    // A connection that has begun a request is not idle, so it waits for the rest however long that takes.
+    let mut open = Vec::new();
+    for (line, ..) in &requests {
+        let mut io = network.connect(&addr).await.unwrap();
+        io.write_all(format!("{line} HTTP/1.1\r\n").as_bytes())
+            .await
+            .unwrap();
+        open.push(io);
+    }
+    node.begin_stop();
+    eventually("the port refuses", async || network.connect(&addr).await.is_err()).await;
+    for (mut io, (line, body, status)) in open.into_iter().zip(requests) {
+        let (basin, len, mut response) = (&api.basin, body.len(), String::new());
+        let rest = format!(
+            "host: localhost\r\ns2-basin: {basin}\r\ncontent-type: application/json\r\ncontent-length: {len}\r\n\r\n{body}"
+        );
+        io.write_all(rest.as_bytes()).await.unwrap();
+        io.read_to_string(&mut response).await.unwrap();
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{line}: {response}"
+        );
+        assert_eq!(
+            response.contains("event: control"),
+            line.ends_with("live=sse"),
+            "{response}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_node_finishes_a_catch_up_read_and_ends_a_long_poll_normally() {
+    let mut node = TestNode::start(|it| {
+        (it.stop_timeout, it.long_poll_timeout) = (Some(PATIENCE * 5), Some(PATIENCE * 2));
+    });
+    let (api, part) = (Api::on(&node).await, "x".repeat(4_000_000));
+    let text = [("content-type", "text/plain")];
+    let mut end = offset(send(&api, "PUT s", &text, "").await);
+    for _ in 0..8 {
+        end = offset(send(&api, "POST s", &text, &part).await.expect(204));
+    }
+    let url = format!("{}/b/{}/v1/stream/s", node.url(), api.basin);
+    let catch_up = api.client.get(url).send().await.unwrap();
+    // On one connection, the poll has arrived when the request behind it is answered.
+    let (api, poll) = (api.h2(), format!("s?offset={end}&live=long-poll"));
+    send(&api, "HEAD s", &[], "").await.expect(200);
+    let stop = async {
+        send(&api, "HEAD s", &[], "").await.expect(200);
+        node.begin_stop();
+    };
+    let (polled, ()) = tokio::join!(biased; get(&api, &poll), stop);
+    assert_eq!(offset(polled.expect(204)), end);
+    assert_eq!(catch_up.bytes().await.unwrap().len(), 8 * part.len());
+}
+
+#[tokio::test]
+async fn a_request_that_still_waits_at_the_stop_timeout_is_told_that_it_was_not_applied() {
+    let limits = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&limits, "[basins.'*']\nappend-bytes = '1kB'").unwrap();
+    let mut node = TestNode::start(|it| {
+        (it.stop_timeout, it.limits) = (Some(Duration::from_secs(3)), Some(limits.path().into()));
+    });
+    let (api, body) = (Api::on(&node).await.h2(), json!("x".repeat(60_000)).to_string());
+    send(&api, "PUT s", &[JSON], "").await.expect(201);
+    send(&api, "POST s", &producer("0"), &body).await.expect(200);
+    let (second, stop) = (producer("1"), async {
+        send(&api, "HEAD s", &[], "").await.expect(200);
+        node.begin_stop();
+    });
+    let (waited, ()) = tokio::join!(biased; send(&api, "POST s", &second, &body), stop);
+    waited.expect_error(503, "server_draining");
 }

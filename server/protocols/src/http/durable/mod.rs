@@ -2,7 +2,9 @@
 //!
 //! The basin never comes from a header, which caches would overlook.
 
+pub(super) mod alias;
 mod headers;
+mod ingest;
 mod read;
 mod sse;
 mod write;

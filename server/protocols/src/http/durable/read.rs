@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Query;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -135,7 +136,7 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
         *response.body_mut() = Body::from(first);
         return Ok(response);
     }
-    if request.parts.version == Version::HTTP_10 {
+    if may_hide_a_cut(&request.parts, content.is_json) {
         let first_len = std::mem::take(&mut first).len();
         if let Ok(rest_len) = timeout(MEASURE_TIMEOUT, measure(access, &mut reader, &mut content)).await {
             set(&mut response, header::CONTENT_LENGTH, first_len + rest_len?);
@@ -160,8 +161,15 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
     Ok(revocable(access, response))
 }
 
-/// Reads the rest only to learn its length. Without one, nothing but a TCP reset shows a cut in HTTP/1.0, and relays such as
-/// Docker's port proxy do not pass that on.
+/// Whether a cut response without a length could look complete to the client.
+///
+/// In HTTP/1.0 only a TCP reset shows a cut, and relays such as Docker's port proxy do not pass that on. HAProxy 2.6 ends
+/// an HTTP/2 client's response normally, which only the parser of a JSON array notices.
+fn may_hide_a_cut(request: &Parts, is_json: bool) -> bool {
+    request.version == Version::HTTP_10 || (!is_json && request.headers.contains_key("x-forwarded-for"))
+}
+
+/// Reads the rest only to learn its length.
 async fn measure(access: &Access, reader: &mut Reader, content: &mut Content) -> Result<usize, Failure> {
     let mut len = 0;
     loop {
@@ -204,6 +212,7 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
             biased;
             page = next_page(access, &mut reader) => page?,
             _ = &mut over => break,
+            () = access.wait_ended(), if is_up_to_date => break,
         };
         if is_binary(&reader) && may_end_within_append(&page) {
             // The headers need an end, and only the tail is known to lie between two appends.
@@ -288,9 +297,9 @@ fn head(request: &StreamRequest, reader: &Reader, start: Start, page: &Page, cac
     response
 }
 
-/// Fails when the node stops or the caller's token ends. Cancel safe.
+/// Fails when a stopping node has no time left, or the caller's token ends. Cancel safe.
 pub(super) async fn next_page(access: &Access, reader: &mut Reader) -> Result<Page, Failure> {
-    next_page_unless(access.ended(), access, reader).await
+    next_page_unless(access.aborted(), access, reader).await
 }
 
 pub(super) async fn next_page_unless(

@@ -123,10 +123,11 @@ fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
 
 pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Result<Response, Failure> {
     let is_base64 = is_binary(&reader);
+    // Without `no-transform`, a compressing proxy collects the events until the response ends.
     let caching = if reader.state.is_encrypted() {
-        "no-cache, no-store"
+        "no-cache, no-store, no-transform"
     } else {
-        "no-cache"
+        "no-cache, no-transform"
     };
     let form = if is_base64 {
         Form::DurableBase64
@@ -230,10 +231,12 @@ impl Source for Box<Follower> {
 
 impl Events {
     async fn next(&mut self, access: &Access) -> Result<Bytes, Failure> {
-        let page = match self.unfinished {
-            // A stopping node completes the event, because the npm client reconnects only after a normal end.
-            Some(_) => next_page_unless(access.ending(), access, &mut self.reader).await?,
-            None => next_page(access, &mut self.reader).await?,
+        let page = if self.unfinished.is_some() || self.told.is_none() {
+            // A stopping node completes an event and begins the response, because the npm client reconnects only after a
+            // normal end.
+            next_page(access, &mut self.reader).await?
+        } else {
+            next_page_unless(access.ended(), access, &mut self.reader).await?
         };
         let is_known = self
             .told

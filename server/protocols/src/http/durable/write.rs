@@ -5,13 +5,17 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use axum::http::{StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
-use millrace_api::durable::{BODY_BYTES_MAX, InvalidBody, Producer, Reason};
+use bytes::Bytes;
+use millrace_api::durable::{
+    BODY_BYTES_MAX, Conditions, ContentType, InvalidBody, Producer, Reason, parse_body,
+};
 use millrace_api::error::ErrorCode;
-use millrace_server_service::operations::durable::{Appended, DurableError, Post, Put};
+use millrace_server_service::operations::durable::{Appended, DurableError, Post, Put, StreamState};
 use millrace_server_service::operations::types::CreateBasin;
 use tokio::time::timeout;
 
 use super::headers::{self, EXPECTED_SEQ, PRODUCER_EPOCH, PRODUCER_SEQ, RECEIVED_SEQ, set};
+use super::ingest::{Options, json_array};
 use super::{StreamRequest, refuse_foreign_page};
 use crate::http::links::origin;
 use crate::intake::{BodyBudget, Intake};
@@ -80,6 +84,28 @@ pub(super) async fn create(
         let existing = call.access.durable_find_created(basin, stream, put).await?;
         return Ok(headers::describe(StatusCode::OK, &existing.ok_or(over)?));
     }
+    let (state, is_new) = create_with_basin(request, put).await?;
+    if !is_new {
+        return Ok(headers::describe(StatusCode::OK, &state));
+    }
+    let mut response = headers::describe(StatusCode::CREATED, &state);
+    set(
+        &mut response,
+        header::LOCATION,
+        origin(parts, app.has_tls).unwrap_or_default() + parts.uri.path(),
+    );
+    Ok(response)
+}
+
+/// Also creates the default basin if that is missing.
+async fn create_with_basin(request: &StreamRequest, put: Put) -> Result<(StreamState, bool), DurableError> {
+    let StreamRequest {
+        call,
+        app,
+        basin,
+        stream,
+        ..
+    } = request;
     let mut created = call.access.durable_create(basin, stream, put.clone()).await;
     let lacks_basin = created
         .as_ref()
@@ -103,17 +129,7 @@ pub(super) async fn create(
             _ => created = call.access.durable_create(basin, stream, put).await,
         }
     }
-    let (state, is_new) = created?;
-    if !is_new {
-        return Ok(headers::describe(StatusCode::OK, &state));
-    }
-    let mut response = headers::describe(StatusCode::CREATED, &state);
-    set(
-        &mut response,
-        header::LOCATION,
-        origin(parts, app.has_tls).unwrap_or_default() + parts.uri.path(),
-    );
-    Ok(response)
+    created
 }
 
 pub(super) async fn append(
@@ -131,31 +147,75 @@ pub(super) async fn append(
 }
 
 async fn try_append(request: &StreamRequest, budget: &BodyBudget, body: Body) -> Result<Response, Failure> {
-    let map = &request.parts.headers;
+    let (map, options) = (&request.parts.headers, Options::of(&request.parts.uri)?);
     let Received {
         bytes,
         lease: _lease,
         waited,
     } = receive(request, budget, body).await?;
     let has_body = !bytes.is_empty();
-    let post = Post {
+    let mut post = Post {
         body: bytes,
-        content_type: if has_body {
-            headers::content_type(map)?
-        } else {
-            None
-        },
+        content_type: None,
         closes: headers::closes(map)?,
         conditions: headers::conditions(map)?,
         waited,
     };
+    if has_body && options.json_lines {
+        let json = ContentType::new("application/json").expect("it is a media type");
+        let array = json_array(&post.body).inspect_err(|_| {
+            let gate = request.call.access.append_gate(&request.basin, &request.stream);
+            gate.inspect(|it| it.charge_malformed(post.body.len()));
+        })?;
+        (post.body, post.content_type) = (array, Some(json));
+    } else if has_body {
+        post.content_type = headers::content_type(map)?;
+    }
     let producer = post.conditions.producer;
+    let again = (options.create_stream && has_body).then(|| Box::new(post.clone()));
     let appended = request
         .call
         .access
         .durable_append(&request.basin, &request.stream, post)
-        .await?;
+        .await;
+    let appended = match (appended, again) {
+        (Err(error), Some(post))
+            if matches!(
+                error.code(),
+                Some(ErrorCode::StreamNotFound | ErrorCode::BasinNotFound)
+            ) =>
+        {
+            Box::pin(create_and_append(request, *post)).await?
+        }
+        (appended, _) => appended?,
+    };
     Ok(answer(appended, has_body, producer))
+}
+
+async fn create_and_append(request: &StreamRequest, post: Post) -> Result<Appended, Failure> {
+    // A missing stream has outranked these errors, which must leave no stream behind.
+    let content_type = post.content_type.clone().unwrap_or_default();
+    let batch = parse_body(&post.body, &content_type, false, Conditions::default());
+    if batch.map_err(DurableError::from)?.is_none() {
+        return Err(DurableError::BadRequest("the body has no message to append".into()).into());
+    }
+    let put = Put {
+        body: Bytes::new(),
+        content_type: Some(content_type),
+        expiry: headers::expiry(&request.parts.headers)?,
+        closes: false,
+        fork: None,
+    };
+    match create_with_basin(request, put).await {
+        // Another request was first. The append shows whether its stream fits.
+        Ok(_) | Err(DurableError::Conflict(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(request
+        .call
+        .access
+        .durable_append(&request.basin, &request.stream, post)
+        .await?)
 }
 
 /// A producer's retry of a stored request succeeds although storage is full.

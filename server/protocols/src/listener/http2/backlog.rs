@@ -117,7 +117,7 @@ mod tests {
         let (peer, (near, far)) = (Peer::alone(), duplex(1 << 20));
         tokio::spawn(serve(
             far,
-            Routes::new(router),
+            Routes::new(router, None),
             peer.clone(),
             100 * PERIOD,
             Allowance::default(),

@@ -82,7 +82,7 @@ async fn connect_as(memory: Option<Memory>, allowance: Allowance) -> Client {
     let (near, far) = duplex(4 << 20);
     let server = tokio::spawn(serve(
         far,
-        Routes::new(router),
+        Routes::new(router, None),
         Peer::alone(),
         IDLE_TIMEOUT,
         allowance,
@@ -321,7 +321,7 @@ async fn a_client_that_ignores_goaway_is_disconnected() {
     let start = Instant::now();
     serve(
         far,
-        Routes::new(Router::new()),
+        Routes::new(Router::new(), None),
         Peer::alone(),
         IDLE,
         Allowance::default(),
@@ -338,7 +338,7 @@ async fn a_client_that_answers_no_ping_is_disconnected() {
     let start = Instant::now();
     let error = serve(
         far,
-        Routes::new(Router::new()),
+        Routes::new(Router::new(), None),
         Peer::alone(),
         IDLE_TIMEOUT,
         Allowance::default(),
@@ -360,7 +360,7 @@ async fn a_reader_on_a_slow_link_is_not_cut_for_a_late_pong() {
         let chunks = futures::stream::repeat_with(|| io::Result::Ok(Bytes::from(vec![0; 16 * 1024])));
         Body::from_stream(chunks)
     };
-    let routes = Routes::new(Router::new().route("/endless", post(endless)));
+    let routes = Routes::new(Router::new().route("/endless", post(endless)), None);
     let ((near, link_near), (link_far, far)) = (duplex(64 * 1024), duplex(64 * 1024));
     let (mut from_client, mut to_client) = tokio::io::split(link_near);
     let (mut from_server, mut to_server) = tokio::io::split(link_far);
@@ -399,7 +399,7 @@ async fn streams_beyond_the_share_of_an_address_are_refused_before_any_handler()
     let (near, far) = duplex(1 << 20);
     tokio::spawn(serve(
         far,
-        Routes::new(router),
+        Routes::new(router, None),
         Peer::alone(),
         IDLE_TIMEOUT,
         allowance,

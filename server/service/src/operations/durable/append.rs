@@ -32,6 +32,7 @@ const ADOPTION_PAUSE: Duration = Duration::from_millis(400);
 /// What fits a message between nodes. It also holds on a single node, so that no client depends on more.
 const INPUT_BYTES_MAX: usize = MESSAGE_MAX - 4096;
 
+#[derive(Clone)]
 pub struct Post {
     pub body: Bytes,
     pub content_type: Option<ContentType>,
@@ -248,7 +249,11 @@ impl<'a> Delivery<'a> {
                 .is_some_and(|code| code.retryable() && code != ErrorCode::RateLimited)
                 && !error.is_importing();
             let may_resend = self.conditions.producer.is_some() || self.writer.is_some();
-            if is_temporary && may_resend && !self.frontend.draining() && Instant::now() < self.deadline {
+            if is_temporary
+                && may_resend
+                && !self.frontend.lifecycle.is_refusing()
+                && Instant::now() < self.deadline
+            {
                 sleep(RESEND_PAUSE).await;
                 asking = self.frontend.asking(self.lookup);
             } else if self.is_in_doubt
@@ -295,7 +300,7 @@ impl<'a> Delivery<'a> {
                 let patience = self.deadline.saturating_duration_since(Instant::now());
                 tokio::select! {
                     charge = limited.append_within(&batch, patience) => charge,
-                    () = frontend.drained() => Err(ServiceError::draining()),
+                    () = frontend.lifecycle.refusing() => Err(ServiceError::draining()),
                 }
             } else {
                 limited.append(&batch)

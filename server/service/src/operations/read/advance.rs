@@ -153,7 +153,7 @@ impl ReadSession {
 
     async fn on_refusal(&mut self, refusal: Refusal) -> Turn {
         (self.source, self.confirming) = (Source::Unknown, None);
-        if self.frontend.draining() {
+        if self.frontend.lifecycle.is_refusing() {
             Err(ServiceError::draining())
         } else if !refusal.is_elsewhere() {
             Err(refusal_error(refusal))

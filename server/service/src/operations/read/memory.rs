@@ -141,7 +141,7 @@ impl Frontend {
         tokio::select! {
             biased;
             grown = memory.lease.grow_in_time(bytes) => grown?,
-            () = self.drained() => return Err(ServiceError::draining()),
+            () = self.lifecycle.refusing() => return Err(ServiceError::draining()),
         }
         who.check()
     }

@@ -143,14 +143,17 @@ impl Frontend {
         session.extent = Extent::OneReply {
             may_fetch: !memory.counts_fetches(),
         };
-        let mut drained = pin!(self.drained());
+        let mut wait_ended = pin!(self.wait_ended(lookup.ctx));
+        let mut refusing = pin!(self.lifecycle.refusing());
         let wait_until = request.wait.map(|wait| Instant::now() + wait);
         let mut all = RecordBatch::default();
         loop {
+            let is_waiting = session.phase.has_reached_tail();
             let event = tokio::select! {
                 biased;
                 event = session.next() => event,
-                () = drained.as_mut() => return Err(ServiceError::draining()),
+                () = wait_ended.as_mut(), if is_waiting => break,
+                () = refusing.as_mut() => return Err(ServiceError::draining()),
             };
             let Some(event) = event else { break };
             match event? {
@@ -171,7 +174,7 @@ impl Frontend {
         }
         if let Some(until) = wait_until.filter(|_| all.count == 0 && session.is_at_closed_end()) {
             // A client that polls and does not know `close` would otherwise spin.
-            let _ = timeout_at(until, drained).await;
+            let _ = timeout_at(until, self.wait_ended(lookup.ctx)).await;
         }
         let tail = session.view.map(|view| view.tail);
         all.tail = tail.filter(|tail| all.count == 0 || all.end_seq() == tail.seq_num);
