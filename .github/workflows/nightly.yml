@@ -36,7 +36,7 @@ jobs:
           - verify ARGS="test slow-tests long-tests model fuzz rustdoc"
           - verify ARGS="sim new-seeds bugs"
           - verify ARGS="crash power bucket stores hostile scale"
-          - verify ARGS="durable-kills watch-kills copy locations"
+          - verify ARGS="durable-kills integrations watch-kills copy locations"
           - verify ARGS=upgrade
           # Includes every fault of `make jepsen`, and those of stores.
           - night HOURS=3

@@ -282,11 +282,15 @@ async fn a_member_that_does_not_know_the_version_takes_nothing_until_it_runs_a_l
         .unwrap();
     assert_eq!(third.version().unwrap(), version);
     stop(&wire, third).await;
-    match Meta::open(old(&wire, dir.path(), 3)).await {
-        Err(MetaError::Unusable(why)) => assert!(why.contains("version 2"), "{why}"),
-        Err(other) => panic!("{other:?}"),
-        Ok(_) => panic!("there is no way back"),
-    }
+    // A message that was on its way to the member can keep its directory locked for a moment.
+    eventually("the version is refused", async || {
+        match Meta::open(old(&wire, dir.path(), 3)).await {
+            Err(MetaError::Unusable(why)) => why.contains("version 2").then_some(()).ok_or(why),
+            Err(other) => panic!("{other:?}"),
+            Ok(_) => panic!("there is no way back"),
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

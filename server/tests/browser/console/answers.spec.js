@@ -122,6 +122,13 @@ test("other text and other JSON are not taken for an answer", () => {
   }
 });
 
+test("a record cannot make the search for fields long", () => {
+  const keys = (count) => Object.fromEntries(Array.from({ length: count }, (_, key) => [`k${key}`, "x"]));
+  expect(fieldsOf(records([JSON.stringify({ ["k".repeat(20_000)]: keys(5), a: "x" })]))).toEqual([".a"]);
+  expect(fieldsOf(records([JSON.stringify(keys(5000))]))).toHaveLength(1000);
+  expect(fieldsOf(records([`${"{\n".repeat(100)}{"late":"x"}\n`]))).toEqual([]);
+});
+
 test("a path joins its strings and skips everything else", () => {
   const bodies = [
     '{"a":{"b":"1"},"ab":"x"}',

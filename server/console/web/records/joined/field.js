@@ -60,13 +60,17 @@ export function detectAnswer(records) {
   return library ?? null;
 }
 
+const MAX_FIELDS = 1000;
+
 /** The paths that have text in these records, the most frequent first. @param {StreamRecord[]} records */
 export function fieldsOf(records) {
   const decode = valueDecoder();
   /** @type {Map<string, number>} */
   const counts = new Map();
   for (const record of records) {
-    for (const [path, text] of stringsIn(decode(record))) if (text) counts.set(path, (counts.get(path) ?? 0) + 1);
+    for (const [path, text] of stringsIn(decode(record))) {
+      if (text && (counts.size < MAX_FIELDS || counts.has(path))) counts.set(path, (counts.get(path) ?? 0) + 1);
+    }
   }
   return [...counts].sort((a, b) => b[1] - a[1]).map(([path]) => path);
 }
