@@ -1,4 +1,4 @@
-"""A node that shares its client port with a supervisor. This plays systemd's part; server/tests/systemd has the real one."""
+"""A node that shares its client port with a supervisor. This plays systemd; server/tests/systemd has the real one."""
 
 import http.client
 import os

@@ -242,7 +242,7 @@ mod tests {
                 sleep(Duration::from_secs(1)).await;
                 *usage.heard_at.lock() = Instant::now();
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;
