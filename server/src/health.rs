@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use millrace_api::printable;
-use millrace_server::admin::dev_nodes;
 use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_node::config::{HTTP_ADDR_DEFAULT, Settings, parse_addr};
@@ -25,8 +24,7 @@ pub struct HealthArgs {
     /// URL of the node [default: the node on this machine, with or without TLS]
     ///
     /// Without a path, /health is requested. The other health endpoints are /readyz and /livez. The default
-    /// address comes from the container's command line, MILLRACE_HTTP_ADDR or --config. Otherwise it is a loopback
-    /// address in S2_ACCOUNT_ENDPOINT, or 127.0.0.1:8080.
+    /// address comes from the container's command line, MILLRACE_HTTP_ADDR or --config, or else is 127.0.0.1:8080.
     url: Option<String>,
 
     /// Config file of the node on this machine
@@ -49,13 +47,8 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
             .map_err(with_tls_remedy)?,
         None => {
             let listen = std::env::var("MILLRACE_HTTP_ADDR").ok();
-            let has_settings = container::is_image() || listen.is_some() || args.config.is_some();
-            if let Some(url) = dev_nodes::exported_url().filter(|_| !has_settings) {
-                probe(target(&url.origin().ascii_serialization())?, args.timeout, true).await?;
-            } else {
-                let addr = local_addr(&container::command_line(), listen.as_deref(), args.config)?;
-                probe_local(reachable(addr), args.timeout).await?;
-            }
+            let addr = local_addr(&container::command_line(), listen.as_deref(), args.config)?;
+            probe_local(reachable(addr), args.timeout).await?;
         }
     }
     output::print("healthy\n")

@@ -5,6 +5,15 @@
 
 /// Why the prefix is probably a mistake. `basin` is that of the streams that it selects, if it selects any.
 pub fn mistake(prefix: &str, basin: Option<&str>) -> Option<String> {
+    explain(prefix, basin, "")
+}
+
+/// The same for the part of BASIN/PREFIX that follows the basin.
+pub fn mistake_in_path(prefix: &str, basin: &str) -> Option<String> {
+    explain(prefix, Some(basin), &format!("{basin}/"))
+}
+
+fn explain(prefix: &str, basin: Option<&str>, before: &str) -> Option<String> {
     let path = prefix.strip_prefix("s2://").unwrap_or(prefix);
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     let (bare, has_basin) = if basin == Some(first) {
@@ -18,6 +27,7 @@ pub fn mistake(prefix: &str, basin: Option<&str>) -> Option<String> {
         (Some((start, _)), false) => (start, "the '*'"),
         (Some((start, _)), true) => (start, "the basin's name and the '*'"),
     };
+    let meant = [before, meant].concat();
     Some(format!(
         "the prefix {prefix:?} is taken literally, including {why}; did you mean {meant:?}?"
     ))
@@ -40,6 +50,11 @@ mod tests {
             let said = mistake(typed, Some("my-basin")).unwrap();
             assert!(said.ends_with(&format!("did you mean {meant:?}?")), "{said}");
         }
+        assert!(
+            mistake_in_path("p*", "my-basin")
+                .unwrap()
+                .ends_with("\"my-basin/p\"?")
+        );
         for right in ["", "logs/", "my-basin-logs/", "other-basin/logs/"] {
             assert_eq!(mistake(right, Some("my-basin")), None);
         }

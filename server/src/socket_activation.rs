@@ -43,10 +43,15 @@ fn may_store(config: &NodeConfig) -> bool {
     std::env::var_os("FDSTORE").is_some_and(|it| it != "0") && config.cluster.is_none()
 }
 
+/// The variables may also be left over from a parent process, which the library takes for an error.
+fn has_passed_sockets() -> bool {
+    sd_notify::listen_fds().is_ok_and(|it| it.len() > 0)
+}
+
 /// Replaces the default of `stop-timeout` if new connections wait for the next process. One slow client delays them all,
 /// and S2's SDKs give up on a request after five seconds.
 pub fn stop_timeout(config: &NodeConfig) -> Option<Duration> {
-    (may_store(config) || std::env::var_os("LISTEN_FDS").is_some()).then_some(Duration::from_secs(3))
+    (may_store(config) || has_passed_sockets()).then_some(Duration::from_secs(3))
 }
 
 /// The network, with the client port from or for systemd. Call it once.
@@ -65,6 +70,9 @@ pub fn network(config: &NodeConfig, inner: Arc<dyn Network>) -> anyhow::Result<A
 }
 
 fn passed_port(http_addr: SocketAddr, may_store: bool) -> anyhow::Result<Option<(TcpListener, Keeper)>> {
+    if !has_passed_sockets() {
+        return Ok(None);
+    }
     let (mut stored, mut of_unit) = (None, None);
     for (fd, name) in sd_notify::listen_fds_with_names()? {
         #[allow(unsafe_code, reason = "systemd passes file descriptors by number")]

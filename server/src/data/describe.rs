@@ -87,7 +87,7 @@ pub async fn list(args: ListArgs) -> Result<()> {
                     .try_for_each(|it| print_line(&format!("{basin}/{}", it.name), json!(it)))?;
             }
         }
-        if let Some(mistake) = prefixes::mistake(prefix, Some(basin.as_str())).filter(|_| is_empty) {
+        if let Some(mistake) = prefixes::mistake_in_path(prefix, basin.as_str()).filter(|_| is_empty) {
             note(&format!("millrace: warning: {mistake}"));
         }
     } else {

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use bytesize::ByteSize;
@@ -132,6 +133,8 @@ async fn requires_timestamps(stream: &Stream) -> Result<bool> {
     }
 }
 
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
 struct Unacknowledged {
     frame: Bytes,
     records: u64,
@@ -167,6 +170,8 @@ impl Appender {
         let interrupted = || Exit::Interrupted.because("interrupted");
         // How the input ended. The batches before that are still awaited.
         let mut ended = None;
+        // An open session keeps a stream with a TTL from expiring, so an idle command has one too.
+        let mut reopen_at = (self.mode == Mode::Pipelined).then(Instant::now);
         loop {
             if self.unacknowledged.is_empty() {
                 if let Some(session) = self.session.take_if(|it| it.input_until().is_none()) {
@@ -186,6 +191,12 @@ impl Appender {
                 self.has_room(),
                 self.session.as_ref().and_then(Session::input_until),
             );
+            let (mode, end) = (self.mode, self.appended.range.as_ref().map_or(0, |it| it.end));
+            let idle_from = reopen_at.filter(|_| self.session.is_none());
+            let reopened = async {
+                sleep_until(idle_from?).await;
+                Some(Session::open(source, end, mode).await)
+            };
             tokio::select! {
                 // A session that has ended while it was idle must be noticed before it gets another batch.
                 biased;
@@ -202,6 +213,12 @@ impl Appender {
                     Some(Err(error)) => ended = Some(Err(Exit::Invalid.because(error))),
                     None => ended = Some(Ok(())),
                 },
+                // The next batch meets a lasting error again.
+                Some(opened) = reopened => {
+                    let may_pass = opened.as_ref().err().is_none_or(Error::is_temporary);
+                    reopen_at = may_pass.then(|| Instant::now() + REOPEN_PAUSE);
+                    self.session = opened.ok();
+                }
             }
         }
     }

@@ -147,7 +147,7 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
         }
         warn_of_deleted(basin, &previous);
         if is_first_pass && !has_match {
-            let mistake = prefixes::mistake(prefix, Some(basin.as_str())).map(|it| format!("; {it}"));
+            let mistake = prefixes::mistake_in_path(prefix, basin.as_str()).map(|it| format!("; {it}"));
             note(&format!(
                 "millrace: warning: no stream's name starts with {basin}/{prefix}{}",
                 mistake.unwrap_or_default()

@@ -24,7 +24,7 @@ const PRELUDE: &str = r#"
     unset S2_ACCESS_TOKEN; millrace() { $M "$@"; }
     eval "$(grep '^  export S2' log)""#;
 const WITH_SOCKET: &str = r#"
-    $M token list; $M location list; $M top streams; $M storage verify; $M health
+    $M token list; $M location list; $M top streams; $M storage verify; $M health $S2_ACCOUNT_ENDPOINT
     $M usage --data-dir millrace-data; $M backup create --to file://$PWD/backups"#;
 
 #[tokio::test]
@@ -67,7 +67,9 @@ async fn commands_find_the_home_of_several_locations_and_say_so() {
 async fn commands_find_a_node_in_memory_by_the_exported_url() {
     let (shell, _dev) = start("--ephemeral --tls-self < <(tail -f /dev/null --pid $$)", "Ctrl-C").await;
     let ran = shell
-        .run(&format!("{PRELUDE}; $M location list; $M health"))
+        .run(&format!(
+            "{PRELUDE}; $M location list; $M health --insecure $S2_ACCOUNT_ENDPOINT"
+        ))
         .await;
     ran.assert_prints("healthy");
 }

@@ -101,6 +101,22 @@ async fn append_ends_its_requests_before_the_proxy_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_append_opens_the_next_session_which_keeps_a_ttl_from_ending() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    let (url, counts) = proxy(&shell.url, Duration::from_secs(60)).await;
+    let (mut writer, mut input) = shell.spawn("result", &format!("append $S --url {url}"));
+    writeln!(input, "1").unwrap();
+    eventually("there is a second session", async || {
+        counts.sessions.load(Ordering::SeqCst) >= 2
+    })
+    .await;
+    writeln!(input, "2").unwrap();
+    drop(input);
+    assert!(writer.exit().await.unwrap().success(), "{}", writer.output());
+    shell.ok("$M read $S | cmp - <(seq 2)").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_continues_after_each_cut() {
     let ((source, _, _source), (target, _, _target)) = tokio::join!(Shell::start(&[]), Shell::start(&[]));
     let (url, counts) = proxy(&target.url, Duration::from_secs(1)).await;

@@ -164,7 +164,8 @@ async fn a_prefix_in_another_spelling_is_explained() {
         "cluster streams $B --prefix $B/p/ --data-dir node-data",
     ] {
         let ran = shell.run(&format!("$M {args}")).await.assert_ok();
-        assert!(ran.says(r#"did you mean "p/"?"#), "{ran:?}");
+        let basin = if args.contains("$B/'p") { "test-basin/" } else { "" };
+        assert!(ran.says(&format!("did you mean \"{basin}p/\"?")), "{ran:?}");
     }
     shell.run("$M read $B/'p/*'").await.assert_fails("add --prefix");
     let ran = shell.run("$M cluster streams $B/p/ --data-dir node-data").await;
