@@ -83,6 +83,8 @@ pub(crate) struct Envelope {
 pub(crate) struct Shape {
     pub framing: Option<Framing>,
     pub kind: Kind,
+    /// The response is one gRPC message, which a stopping node passes on with its trailers.
+    pub is_unary: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -281,7 +281,10 @@ impl Relay {
         let response = tokio::select! {
             biased;
             response = response => response,
-            () = self.access.refusing(), if self.shape.kind == Kind::Read => return Err(ServiceError::draining()),
+            () = self.access.refusing() => return Err(match self.shape.kind {
+                Kind::Read => ServiceError::draining(),
+                _ => self.failed("this node is stopping".into()),
+            }),
         };
         let (mut parts, body) = match response {
             Err(error) if outcome::proves_not_applied(&error) => {
@@ -329,7 +332,10 @@ impl Relay {
             .filter(is_framed)
             .map(|it| Boundary::new(it).expecting_end_mark(has_end_mark));
         // Any other response is finished, as its owner would.
-        let is_endless = self.shape.kind == Kind::Read && unsent.boundary.is_some() && length.is_none();
+        let is_endless = self.shape.kind == Kind::Read
+            && !self.shape.is_unary
+            && unsent.boundary.is_some()
+            && length.is_none();
         let length = length.and_then(|it| it.to_str().ok()?.parse::<usize>().ok());
         if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX) {
             let buffer = self

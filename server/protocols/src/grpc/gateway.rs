@@ -65,6 +65,7 @@ pub(super) async fn route(
         let shape = Shape {
             framing: Some(Framing::Grpc),
             kind,
+            is_unary: !parts.uri.path().ends_with("Session"),
         };
         let route = Route {
             peer,

@@ -174,7 +174,11 @@ fn shape(parts: &Parts) -> Shape {
         _ if framing == Some(Framing::S2s) => Kind::AppendSession,
         _ => Kind::Other,
     };
-    Shape { framing, kind }
+    Shape {
+        framing,
+        kind,
+        is_unary: false,
+    }
 }
 
 /// That of a successful response.

@@ -227,5 +227,10 @@ async fn a_request_that_still_waits_at_the_stop_timeout_is_told_that_it_was_not_
         node.begin_stop();
     });
     let (waited, ()) = tokio::join!(biased; send(&api, "POST s", &second, &body), stop);
-    waited.expect_error(503, "server_draining");
+    // A forwarder cannot know what the owner does with it.
+    if crate::cell::is_forwarded() {
+        waited.expect_error(500, "other");
+    } else {
+        waited.expect_error(503, "server_draining");
+    }
 }
