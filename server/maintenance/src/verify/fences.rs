@@ -3,11 +3,12 @@
 
 use millrace_api::id::{ChunkSeq, Epoch};
 use millrace_metadata::query::{EpochState, NodeRecord};
-use millrace_server_stores::cell::{Area, Cell, ObjectPath};
+use millrace_server_stores::cell::{Area, ObjectPath};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::probe::CopyState;
 use millrace_wal::{ChunkId, Claim, Marker, ReadRange, StoreError, Zone, read_marker};
 
+use super::outages::CheckedCell;
 use super::wal::{probe_slot, unknown_zones};
 use super::{Broken, Promise, Report, Verify, VerifyError};
 
@@ -27,7 +28,8 @@ impl Verify {
         nodes.retain(|node| !node.is_transient());
         for (number, zone) in self.cell.zones() {
             let area = Area::Wal { zone: number };
-            let broken = match marker_and_claims(area, &zone, cell, &nodes).await {
+            let check = marker_and_claims(area, &zone, cell, &nodes);
+            let broken = match self.cell.outages.ask(area, check).await {
                 Err(error) if area.is_one_of_several() => {
                     let key = MARKER_KEY.into();
                     vec![Broken::new(Promise::Copied, ObjectPath { area, key }, error)]
@@ -48,7 +50,7 @@ fn sealed_slot(epoch: Epoch, state: &EpochState) -> Option<ChunkSeq> {
 }
 
 /// A seal may be missing in some replica stores, but not in so many that a chunk could become durable in its place.
-async fn seal(cell: &Cell, id: ChunkId, epoch: &EpochState) -> Result<Vec<Broken>, VerifyError> {
+async fn seal(cell: &CheckedCell, id: ChunkId, epoch: &EpochState) -> Result<Vec<Broken>, VerifyError> {
     let (areas, quorum) = cell.copies(id.channel).map_err(unknown_zones)?;
     let mut copies = Vec::new();
     for area in areas {

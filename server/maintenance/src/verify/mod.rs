@@ -17,6 +17,7 @@ mod chains;
 mod copies;
 mod fences;
 mod objects;
+mod outages;
 mod source;
 mod streams;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::outages::CheckedCell;
 use self::source::Source;
 
 /// Time between two reports of progress.
@@ -44,7 +46,7 @@ const FAULTS_MAX: usize = 8;
 
 /// A check of everything. Changes nothing, unless it is to repair.
 pub struct Verify {
-    cell: Cell,
+    cell: CheckedCell,
     repair: bool,
 }
 
@@ -136,6 +138,7 @@ impl From<millrace_metadata::error::StoreError> for VerifyError {
 
 impl Verify {
     pub fn new(cell: Cell) -> Self {
+        let cell = CheckedCell::new(cell);
         Self { cell, repair: false }
     }
 

@@ -6,19 +6,20 @@ use bytes::Bytes;
 use millrace_raft::group::Blocking;
 use millrace_raft::reader::StateReader;
 use millrace_server_base::config::STANDARD_ZONE;
-use millrace_server_stores::cell::{Area, Cell, ObjectPath};
+use millrace_server_stores::cell::{Area, ObjectPath};
 use millrace_wal::probe::{CopyState, Damage};
 use millrace_wal::{ReadRange, StoreError, ZoneStore};
 use tokio::task::spawn_blocking;
 
 use super::VerifyError;
+use super::outages::CheckedCell;
 
 /// A copy with its content and its bytes, or the error of a store that the cell can do without.
 pub(super) type Probed<T> = Result<CopyState<(T, Bytes)>, StoreError>;
 
 #[derive(Clone)]
 pub(super) enum Source {
-    Cell(Cell),
+    Cell(CheckedCell),
     /// Metadata that does not change, and one copy of each object in a store that retries by itself.
     Backup {
         state: StateReader,
@@ -35,7 +36,7 @@ impl Source {
         }
     }
 
-    /// See [`Cell::linearize`].
+    /// See [`Cell::linearize`](millrace_server_stores::cell::Cell::linearize).
     pub async fn linearize(&self) -> Result<(), VerifyError> {
         if let Self::Cell(cell) = self {
             cell.linearize().await?;
@@ -43,7 +44,7 @@ impl Source {
         Ok(())
     }
 
-    /// See [`Cell::segment_copies`].
+    /// See [`Cell::segment_copies`](millrace_server_stores::cell::Cell::segment_copies).
     pub fn segment_copies(&self) -> (Vec<Area>, usize) {
         match self {
             Self::Cell(cell) => cell.segment_copies(),
@@ -55,7 +56,8 @@ impl Source {
         match self {
             Self::Cell(cell) => {
                 let store = cell.store(place.area)?;
-                store.retrying().get(&place.key, range).await
+                let get = async { store.retrying().get(&place.key, range).await };
+                cell.outages.ask(place.area, get).await
             }
             Self::Backup { store, .. } => store.get(&place.key, range).await,
         }

@@ -7,12 +7,13 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::ChunkSeq;
 use millrace_metadata::query::ChannelRecord;
 use millrace_server_channel::wals::NoWal;
-use millrace_server_stores::cell::{Area, Cell, ObjectPath};
+use millrace_server_stores::cell::{Area, ObjectPath};
 use millrace_wal::format::CHUNK_LEN_MAX;
 use millrace_wal::probe::{CopyState, check_chunk};
 use millrace_wal::{ChunkId, ChunkKind, StoreError};
 
 use super::copies::Copies;
+use super::outages::CheckedCell;
 use super::source::{Probed, Source};
 use super::{Broken, Findings, Phase, Progress, Promise, Report, Verify, VerifyError};
 
@@ -59,7 +60,7 @@ impl Verify {
             let store = self.cell.store(area)?;
             let mut pages = store.retrying().pages(&prefix, before.clone());
             loop {
-                let page = match pages.next_page().await {
+                let page = match self.cell.outages.ask(area, pages.next_page()).await {
                     Err(error) if area.is_one_of_several() => {
                         let place = ObjectPath {
                             area,
@@ -111,7 +112,7 @@ pub(super) fn unknown_zones(error: NoWal) -> VerifyError {
 }
 
 /// Checks a slot that must hold a chunk in a quorum of the stores.
-async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Findings, VerifyError> {
+async fn in_history(cell: &CheckedCell, id: ChunkId, repair: bool) -> Result<Findings, VerifyError> {
     let (areas, quorum) = cell.copies(id.channel).map_err(unknown_zones)?;
     let (mut copies, mut seals) = (Copies::default(), Vec::new());
     for area in areas {
@@ -140,7 +141,7 @@ async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Findings, 
     Ok(copies.findings)
 }
 
-async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Findings, VerifyError> {
+async fn was_listed(cell: &CheckedCell, area: Area, id: ChunkId) -> Result<Findings, VerifyError> {
     let (place, mut copies) = (ObjectPath { area, key: id.key() }, Copies::default());
     match probe_slot(cell, &place, id).await? {
         Ok(CopyState::Intact((kind, _))) if kind.is_seal() => {}
@@ -157,7 +158,7 @@ async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Findings, Ve
 }
 
 pub(super) async fn probe_slot(
-    cell: &Cell,
+    cell: &CheckedCell,
     place: &ObjectPath,
     id: ChunkId,
 ) -> Result<Probed<ChunkKind>, VerifyError> {
@@ -168,7 +169,7 @@ pub(super) async fn probe_slot(
 }
 
 /// Whether no replay reads the slot any more, according to metadata that are newer than the look at the store.
-async fn released(cell: &Cell, id: ChunkId) -> Result<bool, VerifyError> {
+async fn released(cell: &CheckedCell, id: ChunkId) -> Result<bool, VerifyError> {
     cell.linearize().await?;
     let channel = cell.meta.state().channel(id.channel)?;
     Ok(channel.is_none_or(|channel| channel.is_flushed(id.epoch, id.slot)))
