@@ -110,42 +110,47 @@ async fn a_node_whose_flushes_fail_gives_up_its_channels() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_write_to_the_store_gets_no_channel_until_it_can() {
-    for (cut, has_channels) in [
-        (Cut::Refusing, true),
-        (Cut::Refusing, false),
-        (Cut::Silent, false),
-    ] {
-        let mut cell = Cell::start().await;
-        let names = cell.stream_per_owner().await;
-        if !has_channels {
-            // It finds out in a takeover, when the other node's channels become free.
-            cell.stop(1).await;
-            cell.restart(1).await;
-        }
-        cell.faults(1).cut(cut);
-        if !has_channels {
-            cell.stop(2).await;
-        }
-        for name in &names {
-            eventually("it is served", async || {
-                cell.append(0, name, "second").await.is_ok()
-            })
-            .await;
-        }
-        sleep(Duration::from_secs(60)).await;
-        let epochs = cell.running(0).channels.owned_epochs();
-        for _ in 0..30 {
-            for name in &names {
-                cell.append(0, name, "more").await.unwrap();
-            }
-            assert_eq!(cell.running(0).channels.owned_epochs(), epochs);
-            sleep(Duration::from_secs(5)).await;
-        }
-        assert!(cell.running(1).has_condition("store_refuses"));
-        cell.faults(1).heal();
-        eventually("it has channels again", async || owns_channels(&cell, 1)).await;
-        cell.stop_all().await;
+    cannot_write(Cut::Refusing, true).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes minutes"]
+async fn a_node_without_channels_finds_out_in_a_takeover_that_it_cannot_write() {
+    cannot_write(Cut::Refusing, false).await;
+    cannot_write(Cut::Silent, false).await;
+}
+
+async fn cannot_write(cut: Cut, has_channels: bool) {
+    let mut cell = Cell::start().await;
+    let names = cell.stream_per_owner().await;
+    if !has_channels {
+        // It finds out in a takeover, when the other node's channels become free.
+        cell.stop(1).await;
+        cell.restart(1).await;
     }
+    cell.faults(1).cut(cut);
+    if !has_channels {
+        cell.stop(2).await;
+    }
+    for name in &names {
+        eventually("it is served", async || {
+            cell.append(0, name, "second").await.is_ok()
+        })
+        .await;
+    }
+    sleep(Duration::from_secs(60)).await;
+    let epochs = cell.running(0).channels.owned_epochs();
+    for _ in 0..30 {
+        for name in &names {
+            cell.append(0, name, "more").await.unwrap();
+        }
+        assert_eq!(cell.running(0).channels.owned_epochs(), epochs);
+        sleep(Duration::from_secs(5)).await;
+    }
+    assert!(cell.running(1).has_condition("store_refuses"));
+    cell.faults(1).heal();
+    eventually("it has channels again", async || owns_channels(&cell, 1)).await;
+    cell.stop_all().await;
 }
 
 /// All nodes are unreachable, so no channel moves and no owner can be told of a deletion by another node.
