@@ -250,6 +250,14 @@ async fn the_paths_after_a_bare_origin_mean_the_default_basin_unless_a_basin_is_
     }
     let bare = api.client.get(api.base.replace("/v1", "/streams/a/b?offset=-1"));
     assert_eq!(Reply::of(bare).await.json(), json!([1]));
+    for source in ["/streams/a/b", "/v1/streams/a%2Fb"] {
+        let fork = send(&default, "PUT fork", &[("stream-forked-from", source)], "").await;
+        fork.expect(201);
+        assert_eq!(get(&default, "fork").await.json(), json!([1]));
+        send(&default, "DELETE fork", &[], "").await.expect(204);
+    }
+    let from_sdk = alias("DELETE").header("user-agent", "s2-sdk-rust/0.35.3");
+    Reply::of(from_sdk).await.expect(400);
     Reply::of(alias("DELETE")).await.expect(204);
 }
 

@@ -11,7 +11,7 @@ use millrace_api::json::Rfc3339;
 use millrace_server_service::operations::durable::{Fork, StreamState};
 use sha2::{Digest, Sha256};
 
-use super::{StreamRequest, split_path, stream_name};
+use super::{StreamRequest, alias, split_path, stream_name};
 use crate::http::basin::default_basin;
 use crate::web::failure::Failure;
 use crate::web::{self, reply};
@@ -147,7 +147,8 @@ pub(super) fn fork(request: &StreamRequest) -> Result<Option<Fork>, Failure> {
     } = request;
     let headers = &parts.headers;
     let (offset, sub_offset) = (text(headers, &FORK_OFFSET)?, number(headers, &FORK_SUB_OFFSET)?);
-    let (named, source) = match text(headers, &FORKED_FROM)?.map(split_path) {
+    let split = |path| split_path(path).or_else(|| Some((None, alias::name_in(path)?)));
+    let (named, source) = match text(headers, &FORKED_FROM)?.map(split) {
         None if offset.is_none() && sub_offset.is_none() => return Ok(None),
         None => return Err(Failure::bad_header("a fork offset needs Stream-Forked-From")),
         Some(Some((named, name))) if named.is_none_or(|named| named == &**basin) => {

@@ -48,6 +48,9 @@ pub(super) fn json_array(lines: &[u8]) -> Result<Bytes, DurableError> {
         }
         array.extend_from_slice(line);
     }
+    if array.len() == 1 {
+        return Err(DurableError::BadRequest("the body has only blank lines".into()));
+    }
     array.push(b']');
     Ok(array.into())
 }
@@ -60,6 +63,11 @@ mod tests {
     fn each_line_is_one_message_also_if_it_is_an_array() {
         let array = json_array("\u{feff}{\"a\": 1}\r\n\n  \n[2, 3]\n\"x\\n\"".as_bytes()).unwrap();
         assert_eq!(array, r#"[{"a": 1},[2, 3],"x\n"]"#);
+    }
+
+    #[test]
+    fn a_body_of_blank_lines_is_malformed() {
+        assert!(matches!(json_array(b"\n \r\n"), Err(DurableError::BadRequest(_))));
     }
 
     #[test]
