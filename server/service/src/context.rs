@@ -43,7 +43,7 @@ pub struct RequestContext {
     pub(crate) stream_config: Option<Arc<Named<StreamConfig>>>,
     /// Keeps the request's streams from expiring. `None` for the node's own requests.
     pub(crate) holds: Option<Arc<RequestHolds>>,
-    /// A long poll ends at once, because the node that has forwarded it is stopping.
+    /// A long poll ends at once, because the node that has forwarded it is stopping or has already waited.
     pub must_not_wait: bool,
 }
 

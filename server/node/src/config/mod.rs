@@ -741,7 +741,7 @@ pub struct Settings {
 
     /// How long a graceful shutdown waits for clients before closing their connections [default: 10s]
     ///
-    /// Requests that still wait one second before its end get `server_draining`. The default is 3s if systemd keeps
+    /// Requests that still wait one second before its end get an error. The default is 3s if systemd keeps
     /// the port open, because new connections then wait for the stop. Keep it below the stop timeout of the process supervisor.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_STOP_TIMEOUT",
           value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]

@@ -82,7 +82,8 @@ impl Components<'_> {
                 self.watch_stats.clone(),
                 self.context.config.memory.buffers.event_bytes as usize,
             ),
-            self.context.stop.tasks.clone(),
+            // Its channels take appends for as long as a stopping node waits for its clients.
+            self.context.stop.channels.clone(),
         );
         let health = self.runner.health("watches");
         tasks.spawn(async move {

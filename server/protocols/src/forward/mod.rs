@@ -8,6 +8,7 @@ mod relay;
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -25,6 +26,7 @@ use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
@@ -34,6 +36,8 @@ const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
 /// Announces that the response ends with a [mark](Framing::end_mark). It has the value for the client's `cache-control`.
 const HAS_END_MARK: HeaderName = HeaderName::from_static("millrace-end-mark");
 const UNRESPONSIVE: &str = "it does not respond";
+/// A read that is lost after this time was waiting for records.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 /// The state of one forwarded request.
 const REQUEST_BYTES: usize = 16 << 10;
 /// These concern only the client's connection, or the CORS policy of the node that it reached.
@@ -180,7 +184,8 @@ pub(crate) struct Route {
 }
 
 /// Like [`send`], for a request of [`Kind::Read`]. It sends the request once more if the first is lost before its response, or
-/// if this node stops. The other cluster then answers a long poll at once.
+/// if this node stops. If it stops, or the first has waited, the other cluster answers a long poll at once: a proxy that has
+/// timed out one would time out the next.
 pub(crate) async fn read(
     entrance: &Entrance,
     access: Access,
@@ -195,13 +200,15 @@ pub(crate) async fn read(
     };
     let is_lost =
         |error: &ServiceError| matches!(error.code(), Some(ErrorCode::Unavailable | ErrorCode::HotServer));
+    let began = Instant::now();
     if let Either::Right((sent, _)) = select(pin!(access.drained()), pin!(attempt(false))).await {
         let response = sent?;
         if !response.as_ref().is_err_and(is_lost) {
             return response;
         }
     }
-    Box::pin(attempt(access.drained().now_or_never().is_some())).await?
+    let must_not_wait = began.elapsed() >= LONG_WAIT || access.drained().now_or_never().is_some();
+    Box::pin(attempt(must_not_wait)).await?
 }
 
 /// Returns the other cluster's response, whatever its status.

@@ -65,7 +65,7 @@ pub(super) async fn route(
         let shape = Shape {
             framing: Some(Framing::Grpc),
             kind,
-            is_unary: !parts.uri.path().ends_with("Session"),
+            is_unary: method.has_one_reply(),
         };
         let route = Route {
             peer,

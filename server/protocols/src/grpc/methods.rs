@@ -74,6 +74,10 @@ impl Method {
         matches!(self.kind, Kind::AppendSession)
     }
 
+    pub fn has_one_reply(self) -> bool {
+        matches!(self.kind, Kind::Small | Kind::LongReply | Kind::Append)
+    }
+
     pub fn is_unary_append(self) -> bool {
         matches!(self.kind, Kind::Append)
     }

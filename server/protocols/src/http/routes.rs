@@ -159,10 +159,12 @@ pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Acti
             && durable::alias::is_possible(request)
     };
     if durable::is_route(request.uri().path()) || is_alias() {
-        let is_sse = durable::asks_for_events(request.uri());
         return match *request.method() {
             Method::POST => Some((Action::Unary(Append), unary)),
-            Method::GET => Some((Action::ReadSession, if is_sse { Protocol::Sse } else { unary })),
+            Method::GET if durable::asks_for_events(request.uri()) => {
+                Some((Action::ReadSession, Protocol::Sse))
+            }
+            Method::GET => Some((Action::ReadSession, unary)),
             _ => None,
         };
     }
