@@ -3,6 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use millrace_server::admin::dev_nodes::EPHEMERAL_URL;
 use millrace_server::{output, shell};
 use millrace_server_node::config::{DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT};
 
@@ -13,13 +14,10 @@ pub fn print_examples(url: &str, has_tls: bool, token_file: Option<&Path>, data_
     let mut variables = Vec::new();
     variables
         .extend(directory_missing_from_path().map(|dir| ("PATH", format!("{}:\"$PATH\"", quoted(&dir)))));
-    // Without a data directory, operator commands find the node only through these.
-    if data_dir.is_none()
-        || url != format!("http://{HTTP_ADDR_DEFAULT}")
-        || env::var_os("S2_ACCOUNT_ENDPOINT").is_some()
-    {
+    if url != format!("http://{HTTP_ADDR_DEFAULT}") || env::var_os("S2_ACCOUNT_ENDPOINT").is_some() {
         variables.extend(["S2_ACCOUNT_ENDPOINT", "S2_BASIN_ENDPOINT"].map(|name| (name, url.to_owned())));
     }
+    variables.extend(data_dir.is_none().then(|| (EPHEMERAL_URL, url.to_owned())));
     variables.extend(has_tls.then(|| ("S2_SSL_NO_VERIFY", "true".to_owned())));
     variables.extend(token_file.map(|file| ("S2_ACCESS_TOKEN", format!("\"$({})\"", cat(file)))));
     let exports: String = variables

@@ -16,8 +16,6 @@ pub mod admin;
 #[doc(hidden)]
 pub mod output;
 #[doc(hidden)]
-pub mod prefixes;
-#[doc(hidden)]
 pub mod shell;
 pub mod testing;
 #[doc(hidden)]

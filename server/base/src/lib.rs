@@ -12,6 +12,7 @@ pub mod limits;
 pub mod memory;
 pub mod metrics;
 pub mod patience;
+pub mod prefixes;
 pub mod process;
 mod race;
 pub mod read_ahead;

@@ -11,12 +11,14 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use millrace_server_base::socket;
 use millrace_server_node::data_dir::socket_in;
-use url::{Host, Url};
+use url::Url;
 
 use crate::{output, shell};
 
 /// The name of the cluster of `--nodes`.
 pub const CLUSTER: &str = "dev";
+/// The variable with the URL of `dev --ephemeral`.
+pub const EPHEMERAL_URL: &str = "MILLRACE_EPHEMERAL_URL";
 /// Each line has the name of a directory and, for a member of the cluster, a space and its cluster address.
 const FILE: &str = "dev-nodes";
 
@@ -102,15 +104,11 @@ pub fn cluster_addr_of(data_dir: &Path) -> Option<String> {
         .cluster_addr
 }
 
-/// The URL that `dev` has told the user to export. Any other machine's is ignored, because it may be a production cluster.
+/// The URL that `dev --ephemeral` has told the user to export. `S2_ACCOUNT_ENDPOINT` cannot take its place, because even
+/// a loopback address may be a tunnel to a production cluster.
 pub fn exported_url() -> Option<Url> {
-    let url = Url::parse(&std::env::var("S2_ACCOUNT_ENDPOINT").ok()?).ok()?;
-    let is_loopback = match url.host()? {
-        Host::Domain(name) => name == "localhost",
-        Host::Ipv4(ip) => ip.is_loopback(),
-        Host::Ipv6(ip) => ip.is_loopback(),
-    };
-    (is_loopback && matches!(url.scheme(), "http" | "https")).then_some(url)
+    let url = Url::parse(&std::env::var(EPHEMERAL_URL).ok()?).ok()?;
+    matches!(url.scheme(), "http" | "https").then_some(url)
 }
 
 /// Whether the examples of `dev` have turned off the verification of that URL's certificate.

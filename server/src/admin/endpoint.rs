@@ -113,8 +113,9 @@ impl EndpointArgs {
         }
         let url = dev_nodes::exported_url().filter(|_| is_default)?;
         output::note(&format!(
-            "millrace: using {}, from S2_ACCOUNT_ENDPOINT\n",
-            url.origin().ascii_serialization()
+            "millrace: using {}, from {}\n",
+            url.origin().ascii_serialization(),
+            dev_nodes::EPHEMERAL_URL
         ));
         Some(Route::Url(url))
     }

@@ -11,8 +11,9 @@ use millrace_api::json::{
 use millrace_api::name::LocationName;
 use millrace_copy::Name;
 use millrace_http_client::{Error, Refusal};
-use millrace_server::{prefixes, times};
+use millrace_server::times;
 use millrace_server_base::env::Env;
+use millrace_server_base::prefixes;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 

@@ -17,7 +17,7 @@ use millrace_api::printable;
 use millrace_copy::Name;
 use millrace_http_client::{Endpoint, escaped};
 use millrace_server::admin::table::table;
-use millrace_server::prefixes;
+use millrace_server_base::prefixes;
 use reqwest::Method;
 use serde_json::json;
 use time::OffsetDateTime;

@@ -329,7 +329,7 @@ pub fn check(file: &Path) -> Result<(), String> {
 }
 
 fn warn_of_unmatchable(file: &Path, rules: &Rules) {
-    for why in rules.unmatchable() {
+    for why in [rules.unmatchable(), rules.probable_prefixes()].concat() {
         tracing::warn!(file = %file.display(), why, "an entry of the limits file needs to be corrected");
     }
 }

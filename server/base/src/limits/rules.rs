@@ -154,6 +154,18 @@ impl Rules {
         found
     }
 
+    /// The entries that are valid exact names, but were probably meant as prefixes.
+    pub fn probable_prefixes(&self) -> Vec<String> {
+        let tables = self.tables().into_iter();
+        let names = tables.flat_map(|(table, _, limits)| limits.keys().map(move |name| (table, name)));
+        names
+            .filter(|(_, name)| name.ends_with(['/', '-', '_', ':', '.']))
+            .map(|(table, name)| {
+                format!("[{table}.{name:?}] matches only this exact name; for a prefix, add a final `*`")
+            })
+            .collect()
+    }
+
     /// The same for files with the same rules, however they are written. Nodes of different releases compare it.
     pub fn digest(&self) -> u64 {
         let mut hash = Sha256::new();
@@ -228,6 +240,14 @@ fn check_pattern(kind: Kind, pattern: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_without_its_wildcard_is_noticed() {
+        let text = "[streams.'team-alpha/logs/']\n[streams.'team-alpha/logs/*']\n[tokens.ci-]\n[tokens.ci]";
+        let found = Rules::parse(text).unwrap().probable_prefixes();
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].starts_with("[tokens.\"ci-\"]") && found[1].contains("logs/\"]"));
+    }
 
     #[test]
     fn the_most_exact_entry_counts_alone() {

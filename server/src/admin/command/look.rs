@@ -1,13 +1,13 @@
 //! The commands that change nothing: nodes, channels, streams.
 
 use anyhow::{anyhow, bail};
+use millrace_server_base::prefixes;
 
 use super::Session;
 use crate::admin::client::Failure;
 use crate::admin::pb;
 use crate::admin::render;
 use crate::admin::status::ClusterStatus;
-use crate::prefixes;
 
 /// Streams of one answer.
 const PAGE: u32 = 1000;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use millrace_api::access::{Groups, Names, Operation, Rights, Scope};
 use millrace_api::name::{AccessTokenId, BasinName};
+use millrace_server_base::prefixes;
 
 use crate::admin::endpoint::EndpointArgs;
-use crate::prefixes;
 
 /// Issue, list and revoke access tokens, even if all tokens are lost
 ///

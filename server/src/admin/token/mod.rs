@@ -13,6 +13,7 @@ use millrace_api::json::{
 };
 use millrace_api::printable;
 use millrace_server_base::env::Env;
+use millrace_server_base::prefixes;
 use millrace_server_protocols::http::OTHER_LOCATIONS;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -20,7 +21,7 @@ use self::args::{IssueArgs, TokenArgs, TokenCommand};
 use super::api::{Api, Unavailable};
 use super::endpoint::Fallback;
 use super::table::table;
-use crate::{output, prefixes, times};
+use crate::{output, times};
 
 const PATH: &str = "access-tokens";
 

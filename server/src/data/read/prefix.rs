@@ -17,8 +17,8 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::printable;
 use millrace_http_client::escaped;
-use millrace_server::prefixes;
 use millrace_server_base::env::Env;
+use millrace_server_base::prefixes;
 use tokio::time::{Instant, sleep};
 
 use super::{Printer, ReadArgs};

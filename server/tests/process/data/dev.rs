@@ -22,7 +22,7 @@ async fn start(args: &str, last_line: &str) -> (Shell, Process) {
 
 const PRELUDE: &str = r#"
     unset S2_ACCESS_TOKEN; millrace() { $M "$@"; }
-    eval "$(grep '^  export S2' log)""#;
+    eval "$(grep '^  export [SM]' log)""#;
 const WITH_SOCKET: &str = r#"
     $M token list; $M location list; $M top streams; $M storage verify; $M health $S2_ACCOUNT_ENDPOINT
     $M usage --data-dir millrace-data; $M backup create --to file://$PWD/backups"#;
@@ -72,4 +72,11 @@ async fn commands_find_a_node_in_memory_by_the_exported_url() {
         ))
         .await;
     ran.assert_prints("healthy");
+    let ran = shell
+        .run(&format!("{PRELUDE}; unset MILLRACE_EPHEMERAL_URL; $M token list"))
+        .await;
+    assert!(
+        ran.says("no node is running"),
+        "S2's endpoint may be another server"
+    );
 }

@@ -16,6 +16,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::MayPass;
+use millrace_server_base::prefixes;
 use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use millrace_server_service::context::RequestContext;
@@ -293,6 +294,9 @@ async fn ensure_stream(
     let (ctx, name) = (RequestContext::internal(), stream.clone());
     let done = match watch {
         Some(watch) => {
+            if let Some(why) = prefixes::mistake(&watch.prefix, Some(basin.as_str())) {
+                tracing::warn!(%basin, %stream, why, "this watch of the init file may match no stream");
+            }
             Watches::of(frontend)
                 .ensure(ctx, basin, name, config, watch)
                 .await
