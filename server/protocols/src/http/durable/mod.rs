@@ -6,7 +6,7 @@ pub(super) mod alias;
 mod headers;
 mod ingest;
 mod read;
-mod sse;
+pub(crate) mod sse;
 mod write;
 
 use std::time::Duration;
