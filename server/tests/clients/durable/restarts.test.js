@@ -14,6 +14,8 @@ const [ROUNDS, APPENDS_PER_SECOND, WRITERS] = FULL ? [Number(process.env.ROUNDS)
 const NGINX_AVOIDS_MS = 11_000;
 /** Without `option redispatch`, HAProxy gives up on a node that refuses connections for three seconds. */
 const outlastedHaproxy = ({ status, message, ms }) => status === 503 && message.includes("No server") && ms > 2900;
+/** The node has closed an idle connection just as HAProxy reused it. HAProxy then closes the client's. */
+const metIdleClose = ({ reused, message }) => reused && message.includes("socket hang up");
 
 /** Starts an answer that goes on until its `isOver` is set. */
 function startAnswer(adapter, route) {
@@ -97,8 +99,8 @@ describe("three nodes", async () => {
   const routes = {
     nginx: await startNginx(origins, "default"),
     "nginx with max_fails=0": await startNginx(origins, "default", "max_fails=0"),
-    HAProxy: { ...(await startHaproxy(origins)), isExcused: outlastedHaproxy },
-    "HAProxy with redispatch": await startHaproxy(origins, "option redispatch"),
+    HAProxy: { ...(await startHaproxy(origins)), isExcused: (it) => outlastedHaproxy(it) || metIdleClose(it) },
+    "HAProxy as documented": await startHaproxy(origins, "option redispatch", "option http-server-close"),
     "HAProxy with redispatch and HTTP/2": {
       ...(await startHaproxy(origins, "option redispatch", "default-server proto h2")),
       hasHttp2: true,
