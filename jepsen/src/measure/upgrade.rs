@@ -91,14 +91,23 @@ pub async fn upgrades(
     Ok(Upgrades { passes, wrong })
 }
 
+impl Pass {
+    /// When an earlier release stops, it resets the connections that it has not accepted yet.
+    fn excuses(&self, error: &str) -> bool {
+        self.to == Release::Later && error.ends_with("connection reset")
+    }
+}
+
 impl Upgrades {
     /// Nothing was lost, no client saw an error, and none waited for longer than this.
     pub fn is_good(&self, pause_max: Duration) -> bool {
-        let mut noticed = self.passes.iter().flat_map(|pass| pass.nodes.iter().flatten());
-        let is_fine = |noticed: &Noticed| {
-            noticed.errors.is_empty() && Duration::from_millis(noticed.pause_ms) <= pause_max
+        let is_fine = |pass: &Pass| {
+            pass.nodes.iter().flatten().all(|noticed| {
+                noticed.errors.keys().all(|error| pass.excuses(error))
+                    && Duration::from_millis(noticed.pause_ms) <= pause_max
+            })
         };
-        self.wrong.is_empty() && !self.passes.is_empty() && noticed.all(is_fine)
+        self.wrong.is_empty() && !self.passes.is_empty() && self.passes.iter().all(is_fine)
     }
 }
 
@@ -120,7 +129,15 @@ impl fmt::Display for Pass {
             nodes().flat_map(|(node, noticed)| noticed.iter().map(move |it| (node, it)))
         {
             for (error, times) in errors {
-                write!(f, "\n    WRONG: {client}, node {node}, {times} times: {error}")?;
+                let verdict = if self.excuses(error) {
+                    "earlier release"
+                } else {
+                    "WRONG"
+                };
+                write!(
+                    f,
+                    "\n    {verdict}: {client}, node {node}, {times} times: {error}"
+                )?;
             }
         }
         Ok(())
@@ -183,6 +200,10 @@ mod tests {
         assert!(!lost.is_good(second));
         let failed = one_pass(vec![vec![noticed(20, &["broken"])]]);
         assert!(!failed.is_good(second));
+        let mut reset = one_pass(vec![vec![noticed(20, &["connection lost: connection reset"])]]);
+        assert!(reset.is_good(second));
+        reset.passes[0].to = Release::Earlier;
+        assert!(!reset.is_good(second));
         let told = |upgrades: Upgrades| upgrades.passes[0].to_string();
         assert!(told(failed).contains("node 1, 2 times: broken"));
         assert!(told(fine()).contains("appends 1000 ms (node 2)"));
