@@ -245,7 +245,7 @@ async fn events_that_begin_during_a_stop_outlast_the_idle_connections() {
     io.write_all(line.as_bytes()).await.unwrap();
     node.begin_stop();
     eventually("the port refuses", async || network.connect(&addr).await.is_err()).await;
-    let (began, mut response) = (std::time::Instant::now(), String::new());
+    let (began, mut response) = (tokio::time::Instant::now(), String::new());
     io.write_all(b"host: localhost\r\n\r\n").await.unwrap();
     io.read_to_string(&mut response).await.unwrap();
     assert!(
