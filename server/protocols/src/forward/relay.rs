@@ -29,14 +29,14 @@ use millrace_server_base::rpc::error::status;
 use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::clusters::{OpenRequest, Pool, ResponseBuffer, SEND_BUFFER_BYTES, Stream};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::boundary::Boundary;
 use super::{Framing, HAS_END_MARK, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome};
 use crate::grpc::trailers;
-use crate::http::durable::sse::LIFETIME_WHILE_STOPPING;
+use crate::http::durable::sse::LIFETIME_MIN;
 use crate::http::{frames, sse};
 use crate::intake::{Intake, Unreceived};
 use crate::web::media;
@@ -369,11 +369,11 @@ impl Relay {
         unsent: &mut Unsent,
         output: &Output,
     ) -> End {
+        let began = Instant::now();
         let drained = async {
-            let was_stopping = self.access.drained().now_or_never().is_some();
             self.access.drained().await;
-            if was_stopping && self.shape.framing == Some(Framing::DurableEvents) {
-                let _ = timeout(LIFETIME_WHILE_STOPPING, self.access.refusing()).await;
+            if self.shape.framing == Some(Framing::DurableEvents) {
+                let _ = timeout_at(began + LIFETIME_MIN, self.access.refusing()).await;
             }
         };
         let (mut drained, mut stops) = (pin!(drained.fuse()), false);

@@ -236,21 +236,29 @@ async fn a_request_that_still_waits_at_the_stop_timeout_is_told_that_it_was_not_
 }
 
 #[tokio::test]
-async fn events_that_begin_during_a_stop_outlast_the_idle_connections() {
-    let mut node = TestNode::start(|it| it.stop_timeout = Some(PATIENCE * 5));
-    let (api, network, addr) = (Api::on(&node).await, Env::system().network, node.addr.to_string());
-    send(&api, "PUT s", &[JSON], "1").await.expect(201);
-    let mut io = network.connect(&addr).await.unwrap();
-    let line = format!("GET /b/{}/v1/stream/s?offset=-1&live=sse HTTP/1.1\r\n", api.basin);
-    io.write_all(line.as_bytes()).await.unwrap();
-    node.begin_stop();
-    eventually("the port refuses", async || network.connect(&addr).await.is_err()).await;
-    let (began, mut response) = (tokio::time::Instant::now(), String::new());
-    io.write_all(b"host: localhost\r\n\r\n").await.unwrap();
-    io.read_to_string(&mut response).await.unwrap();
-    assert!(
-        response.contains("event: control") && response.ends_with("0\r\n\r\n"),
-        "{response}"
-    );
-    assert!(began.elapsed() > Duration::from_millis(500));
+async fn a_stop_ends_no_durable_events_within_their_first_second() {
+    for begins_first in [true, false] {
+        let mut node = TestNode::start(|it| it.stop_timeout = Some(PATIENCE * 5));
+        let (api, network, addr) = (Api::on(&node).await, Env::system().network, node.addr.to_string());
+        send(&api, "PUT s", &[JSON], "1").await.expect(201);
+        let mut io = network.connect(&addr).await.unwrap();
+        let line = format!("GET /b/{}/v1/stream/s?offset=-1&live=sse HTTP/1.1\r\n", api.basin);
+        io.write_all(line.as_bytes()).await.unwrap();
+        if !begins_first {
+            node.begin_stop();
+            eventually("the port refuses", async || network.connect(&addr).await.is_err()).await;
+        }
+        let (began, mut response) = (tokio::time::Instant::now(), String::new());
+        io.write_all(b"host: localhost\r\n\r\n").await.unwrap();
+        io.read_u8().await.unwrap();
+        if begins_first {
+            node.begin_stop();
+        }
+        io.read_to_string(&mut response).await.unwrap();
+        assert!(
+            response.contains("event: control") && response.ends_with("0\r\n\r\n"),
+            "{response}"
+        );
+        assert!(began.elapsed() > Duration::from_secs(1), "{begins_first}");
+    }
 }

@@ -23,7 +23,7 @@ use millrace_server_service::access::Access;
 use millrace_server_service::auth::Ending;
 use millrace_server_service::operations::Form;
 use millrace_server_service::operations::durable::{Page, Reader};
-use tokio::time::{Sleep, sleep, timeout, timeout_at};
+use tokio::time::{Sleep, sleep, timeout_at};
 
 use super::headers::{self, set};
 use super::read::{
@@ -37,9 +37,9 @@ use crate::web::{media, reply};
 /// The protocol asks for this, so that a CDN can join the readers of a stream again.
 const RESPONSE_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A response that begins while the node stops lasts this long, which is longer than the node keeps idle connections. The npm
-/// client would otherwise reconnect on each of those, and after three short responses in a row it ends the stream silently.
-pub(crate) const LIFETIME_WHILE_STOPPING: Duration = Duration::from_millis(600);
+/// A stopping node ends no response that is younger than this. After three responses in a row that last under a second, the npm
+/// client ends the stream silently.
+pub(crate) const LIFETIME_MIN: Duration = Duration::from_millis(1100);
 
 /// What an `EventSource` sends back when it reconnects to its first URL. It is also a valid offset.
 #[derive(Clone, Copy)]
@@ -178,11 +178,7 @@ struct Follower {
 
 impl Follower {
     async fn run(mut self: Box<Self>, first: Bytes, output: Output) -> Result<(), Broken> {
-        let is_stopping = self.access.drained().now_or_never().is_some();
         send(&output, first).await?;
-        if is_stopping && !self.events.is_closed {
-            let _ = Box::pin(timeout(LIFETIME_WHILE_STOPPING, self.access.aborted())).await;
-        }
         while !self.events.is_closed {
             if self.events.unfinished.is_none() {
                 self = output.write_from(self).await?;
@@ -192,6 +188,10 @@ impl Follower {
                 break;
             };
             send(&output, chunk).await?;
+        }
+        if !self.events.is_closed && self.access.drained().now_or_never().is_some() {
+            let began = self.lifetime.deadline() - RESPONSE_LIFETIME;
+            let _ = Box::pin(timeout_at(began + LIFETIME_MIN, self.access.aborted())).await;
         }
         self.events.unfinished.map_or(Ok(()), |_| Err(Broken))
     }
