@@ -42,11 +42,12 @@ def add_earlier(parser: ArgumentParser) -> None:
     )
 
 
-def add_servers(parser: ArgumentParser, servers: Sequence[Server]) -> None:
+def add_servers(parser: ArgumentParser, servers: Sequence[Server], has_earlier: bool = True) -> None:
     names = [server.name for server in servers]
     text = f"any of {', '.join(names)} (default: all)"
     parser.add_argument("--servers", nargs="+", choices=names, default=names, metavar="NAME", help=text)
-    add_earlier(parser)
+    if has_earlier:
+        add_earlier(parser)
 
 
 def add_common(parser: ArgumentParser, rounds: int) -> None:

@@ -8,9 +8,11 @@ from http.client import HTTPException
 
 import appends
 import churn
+import conversations
 import copy_kills
 import copy_rate
 import counts
+import failover
 import followers
 import frontends
 import locations
@@ -32,6 +34,8 @@ BENCHMARKS = [
     *appends.BENCHMARKS,
     new_streams.BENCHMARK,
     followers.BENCHMARK,
+    conversations.BENCHMARK,
+    failover.BENCHMARK,
     ttl.BENCHMARK,
     churn.BENCHMARK,
     steady.BENCHMARK,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from http_client import Client
 from processes import free_port
-from programs import script
+from programs import find, output, script
 from servers import Server, scratch
 
 COUNTED = re.compile(r'^SeaweedFS_s3_request_total\{.*type="(\w+)".*\} (\S+)$', re.MULTILINE)
@@ -28,6 +28,16 @@ class Bucket:
         for method, count in COUNTED.findall(Client(self.metrics_port).ok("GET", "/metrics").body.decode()):
             total[method] += int(float(count))
         return total
+
+    def sizes(self, prefix: str) -> dict[str, int]:
+        """The bytes of each object whose key begins with the prefix."""
+        user = f"{os.environ['AWS_ACCESS_KEY_ID']}:{os.environ['AWS_SECRET_ACCESS_KEY']}"
+        signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", user, "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+        url = f"http://127.0.0.1:{self.port}/test?list-type=2&max-keys=60000&prefix={prefix}"
+        listed = output(find("CURL", "curl", "s3"), "--fail", "--noproxy", "*", *signed, url)
+        if "<IsTruncated>false" not in listed:
+            raise RuntimeError(f"there are too many objects under {prefix}")
+        return {key: int(size) for key, size in re.findall(r"<Key>(.*?)</Key>.*?<Size>(\d+)</Size>", listed)}
 
 
 def store_url(port: int, prefix: str) -> str:
@@ -50,15 +60,19 @@ def s3_server(parent: Path) -> Iterator[Bucket]:
 
 
 class Delay(Server):
-    """A proxy that delays every response of the bucket."""
+    """A proxy with the latency of S3 Standard or Express."""
 
     name = "delay"
 
-    def __init__(self, bucket: Bucket, seconds: float) -> None:
-        self.arguments = [str(bucket.port), str(seconds)]
+    def __init__(self, bucket: Bucket, shape: str) -> None:
+        self.arguments = [str(bucket.port), shape]
 
     def program(self) -> str:
         return sys.executable
 
     def command(self, directory: Path, port: int) -> list[str]:
         return [self.program(), str(Path(__file__).resolve().with_name("distant.py")), str(port), *self.arguments]
+
+
+def downloaded_bytes(delay_port: int) -> int:
+    return int(Client(delay_port).ok("GET", "/downloaded").body)

@@ -12,8 +12,6 @@ from s3 import Delay, s3_server, store_url
 from servers import running
 
 CLASSES = ["standard", "express"]
-# The median latency of a small write with `shape=standard` and `shape=express`. A faster store gets more requests.
-STANDARD_SECONDS, EXPRESS_SECONDS = 0.045, 0.006
 # Deletes are free.
 BILLED = {"writes/s": ["PUT", "POST"], "lists/s": ["LIST"], "reads/s": ["GET", "HEAD"]}
 LOADS = {
@@ -56,14 +54,14 @@ def run(options: Namespace) -> list[Table]:
     table = Table()
     with (
         s3_server(options.dir) as bucket,
-        running(Delay(bucket, STANDARD_SECONDS), options.dir) as standard,
-        running(Delay(bucket, EXPRESS_SECONDS), options.dir) as express,
+        running(Delay(bucket, "standard"), options.dir) as standard,
+        running(Delay(bucket, "express"), options.dir) as express,
     ):
         server = MillraceOnS3(standard.port, express.port)
         for load in [options.only] if options.only else LOADS:
             for storage_class in in_turns(CLASSES[:1] if options.only else CLASSES, options.rounds):
                 with running(server, options.dir) as node:
-                    before, cpu_before, cpu_before = bucket.requests(), node.cpu_seconds(), node.cpu_seconds()
+                    before, cpu_before = bucket.requests(), node.cpu_seconds()
                     append(node.port, load, storage_class, options.seconds)
                     cpu = node.cpu_seconds() - cpu_before
                     table.add(rates(load, storage_class, bucket.requests() - before, cpu, options.seconds))
@@ -74,7 +72,7 @@ def run(options: Namespace) -> list[Table]:
                 append(node.port, "1,000 records a second", storage_class, 1)
             progress(f"waiting {options.settle} s for the node to become idle")
             time.sleep(options.settle)
-            before = bucket.requests()
+            before, cpu_before = bucket.requests(), node.cpu_seconds()
             time.sleep(options.seconds)
             cpu = node.cpu_seconds() - cpu_before
             table.add(rates("none", "both", bucket.requests() - before, cpu, options.seconds))
