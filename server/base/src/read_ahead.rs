@@ -15,6 +15,9 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesOrdered, Peekable, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// Fetches of one reader at a time, however light they are.
+const PARTS_MAX: usize = 64;
+
 /// Something that one fetch brings.
 pub trait Part {
     /// What it counts in the [`Window`].
@@ -117,7 +120,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
         let ahead = self.window.waiting.max(self.grown);
         loop {
             while self.start_ahead(ahead) {}
-            let is_full = self.weight >= self.window.due + ahead;
+            let is_full = self.is_full(ahead);
             let mut plan = Pin::new(&mut self.plan);
             let look_ahead = ahead > 0 && !is_full && plan.as_mut().peek().now_or_never().is_none();
             tokio::select! {
@@ -128,10 +131,14 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
         }
     }
 
+    fn is_full(&self, ahead: u32) -> bool {
+        self.weight >= self.window.due + ahead || self.under_way.len() >= PARTS_MAX
+    }
+
     /// Starts to fetch the next part, if it is known and there is room for it.
     fn start_ahead(&mut self, ahead: u32) -> bool {
         let most = self.window.due + ahead;
-        if self.weight >= most {
+        if self.is_full(ahead) {
             return false;
         }
         let room = match Pin::new(&mut self.plan).peek().now_or_never() {

@@ -8,6 +8,7 @@
 //!
 //! - Segment objects never change, so a page is good for as long as it is wanted. Each is fetched once, however many
 //!   readers want it at a time. A failure is never kept.
+//! - A small run is fetched by its exact range instead (`ranges`).
 //! - Pages are not checked here. Readers check every frame and [`forget`](PageCache::forget) a page that is not what
 //!   was written.
 //! - There is no disk behind the memory. `foyer` 0.22 did the work in 200 lines, but it brings `fastant`, which runs
@@ -18,6 +19,7 @@
 mod breaker;
 mod kept;
 mod latency;
+mod ranges;
 pub(crate) mod single_flight;
 mod source;
 mod stats;
@@ -40,12 +42,14 @@ use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
 use millrace_server_base::metrics::Registry;
 use millrace_wal::{Payload, StoreError, ZoneStore};
+use ranges::Ranges;
 use single_flight::SingleFlight;
 use source::{FromStore, Source};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use zone::{CachePeers, CacheService, ChunkSource, Zone, ZoneChunks};
 
+pub use ranges::RANGE_BYTES_MAX;
 pub use source::Origin;
 pub use stats::CacheStats;
 
@@ -114,6 +118,7 @@ pub struct PageCache {
     kept: Kept,
     caches_written: bool,
     flights: Arc<SingleFlight>,
+    ranges: Ranges,
     /// The caches of other nodes in the availability zone; `None` on a node that is alone.
     zone: Option<Arc<Zone>>,
     stats: Arc<CacheStats>,
@@ -127,6 +132,7 @@ impl PageCache {
         let source = FromStore::new(store.clone(), stats.clone());
         Arc::new(Self {
             store,
+            ranges: Ranges::new(source.clone(), options.downloads_max),
             flights: SingleFlight::new(kept.clone(), Arc::new(source), options.downloads_max),
             kept,
             caches_written: options.caches_written,
@@ -148,13 +154,14 @@ impl PageCache {
         let zone = Zone::new(
             cache_peers,
             kept.clone(),
-            from_store,
+            from_store.clone(),
             options.downloads_max,
             stats.clone(),
         );
         let source: Arc<dyn Source> = zone.clone();
         Arc::new(Self {
             store,
+            ranges: Ranges::new(from_store, options.downloads_max),
             flights: SingleFlight::new(kept.clone(), source, options.downloads_max),
             kept,
             caches_written: options.caches_written,
@@ -245,21 +252,7 @@ impl PageCache {
             u64::from(pages.end) <= object_len.div_ceil(PAGE_BYTES),
             "pages of an object are within it"
         );
-        let deadline = Instant::now() + PATIENCE;
-        let mut pauses = PAUSES.into_iter();
-        let mut pause = Duration::ZERO;
-        loop {
-            match self.try_pages(object, object_len, pages.clone()).await {
-                Err(error) if error.retryable() => {
-                    pause = pauses.next().unwrap_or(pause);
-                    if Instant::now() + pause > deadline {
-                        return Err(error);
-                    }
-                    sleep(pause).await;
-                }
-                done => return done,
-            }
-        }
+        with_retries(|| self.try_pages(object, object_len, pages.clone())).await
     }
 
     async fn try_pages(
@@ -308,7 +301,10 @@ impl PageCache {
     /// node gave it to this one, that node is told to drop it when the page is asked for again.
     pub async fn forget(&self, object: SegmentObjectId, page: u32, seen: &Bytes) {
         self.store.mark_corrupt(&object.to_string());
-        let key = PageKey { object, page };
+        self.drop_page(PageKey { object, page }, seen).await;
+    }
+
+    async fn drop_page(&self, key: PageKey, seen: &Bytes) {
         let dropped = self.kept.forget(key, |kept| kept.as_ptr() == seen.as_ptr()).await;
         self.stats.forgotten.inc_by(u64::from(dropped));
         // A bad copy that was evicted, or never kept, counts too. Otherwise it would be fetched from the same node again.
@@ -318,6 +314,48 @@ impl PageCache {
             zone.suspect(key, seen).await;
         }
     }
+}
+
+async fn with_retries<T, F>(attempt: impl Fn() -> F) -> Result<T, PageError>
+where
+    F: Future<Output = Result<T, PageError>>,
+{
+    let deadline = Instant::now() + PATIENCE;
+    let mut pauses = PAUSES.into_iter();
+    let mut pause = Duration::ZERO;
+    loop {
+        match attempt().await {
+            Err(error) if error.retryable() => {
+                pause = pauses.next().unwrap_or(pause);
+                if Instant::now() + pause > deadline {
+                    return Err(error);
+                }
+                sleep(pause).await;
+            }
+            done => return done,
+        }
+    }
+}
+
+/// The pages that hold a range of an object.
+pub(crate) fn pages_of(range: &Range<u64>) -> Range<u32> {
+    // An object has far fewer than 2^32 pages.
+    (range.start / PAGE_BYTES) as u32..range.end.div_ceil(PAGE_BYTES) as u32
+}
+
+/// The part of an object's `range` that is in its page `number`. Shares the page's memory.
+pub(crate) fn part_of(page: &Bytes, number: u32, range: &Range<u64>) -> Bytes {
+    let page_start = u64::from(number) * PAGE_BYTES;
+    let end = range.end.saturating_sub(page_start).min(page.len() as u64);
+    let start = range.start.saturating_sub(page_start).min(end);
+    page.slice(start as usize..end as usize)
+}
+
+/// Copies a range of an object out of the pages that hold it.
+pub(crate) fn copy_of(pages: &[Bytes], range: &Range<u64>) -> Bytes {
+    let parts = pages_of(range).zip(pages);
+    let parts: Vec<Bytes> = parts.map(|(number, page)| part_of(page, number, range)).collect();
+    parts.concat().into()
 }
 
 /// Where a page is in an object of `object_len` bytes.

@@ -156,6 +156,11 @@ impl SingleFlight {
         flight
     }
 
+    /// Whether the page is in memory or on its way.
+    pub(super) fn has_or_expects(&self, page: PageKey) -> bool {
+        self.lock().contains_key(&page) || self.kept.contains(page)
+    }
+
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.lock().is_empty()

@@ -51,18 +51,37 @@ pub(super) trait Source: Send + Sync {
     }
 }
 
-/// Fetches pages from the store.
+/// Fetches pages and ranges from the store.
+#[derive(Clone)]
 pub(super) struct FromStore {
-    store: GuardedStore,
+    store: Arc<GuardedStore>,
     stats: Arc<CacheStats>,
 }
 
 impl FromStore {
     pub(super) fn new(store: Arc<dyn ZoneStore>, stats: Arc<CacheStats>) -> Self {
         Self {
-            store: GuardedStore::new(store, stats.clone()),
+            store: Arc::new(GuardedStore::new(store, stats.clone())),
             stats,
         }
+    }
+
+    /// The whole range, in pieces of a page's size.
+    pub(super) async fn get(
+        &self,
+        object: SegmentObjectId,
+        range: Range<u64>,
+    ) -> Result<Vec<Bytes>, PageError> {
+        let fetched = self.store.get(&object.to_string(), range.clone()).await?;
+        let fetched = fetched.ok_or(PageError::Gone(object))?;
+        let len: u64 = fetched.iter().map(|page| page.len() as u64).sum();
+        if len != range.end - range.start {
+            let end = range.start + len;
+            return Err(PageError::Short { object, end });
+        }
+        self.stats.downloads.inc();
+        self.stats.downloaded_bytes.inc_by(len);
+        Ok(fetched)
     }
 }
 
@@ -76,15 +95,6 @@ impl Source for FromStore {
     ) -> Result<Fetched, PageError> {
         let start = page_range(pages.start, object_len).start;
         let end = page_range(pages.end - 1, object_len).end;
-        let fetched = self.store.get(&object.to_string(), start..end).await?;
-        let fetched = fetched.ok_or(PageError::Gone(object))?;
-        let len: u64 = fetched.iter().map(|page| page.len() as u64).sum();
-        if len != end - start {
-            let end = start + len;
-            return Err(PageError::Short { object, end });
-        }
-        self.stats.downloads.inc();
-        self.stats.downloaded_bytes.inc_by(end - start);
-        Ok((fetched.into(), Origin::Store))
+        Ok((self.get(object, start..end).await?.into(), Origin::Store))
     }
 }

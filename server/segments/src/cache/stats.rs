@@ -11,7 +11,7 @@ pub struct CacheStats {
     pub hit_bytes: Counter,
     /// Pages that a reader waited for, whoever fetched them. Counts again each time the reader asks.
     pub misses: Counter,
-    /// Downloads from the store that succeeded, each of one or more pages.
+    /// Downloads from the store that succeeded, each of pages or of one small range.
     pub downloads: Counter,
     pub downloaded_bytes: Counter,
     /// Requests that the store did not answer. A request that was sent twice counts once.
@@ -44,9 +44,9 @@ impl CacheStats {
         registry.counter("cache_hits", "Page cache hits", &self.hits);
         let help = "Bytes served from the page cache";
         registry.counter("cache_hit_bytes", help, &self.hit_bytes);
-        let help = "Page cache misses: pages that a reader had to wait for";
+        let help = "Page cache misses: pages and ranges that a reader had to wait for";
         registry.counter("cache_misses", help, &self.misses);
-        let help = "Successful page cache downloads from the store, each of one or more pages";
+        let help = "Successful page cache downloads from the store, each of pages or of one small range";
         registry.counter("cache_downloads", help, &self.downloads);
         let help = "Bytes downloaded from the store into the page cache";
         registry.counter("cache_downloaded_bytes", help, &self.downloaded_bytes);

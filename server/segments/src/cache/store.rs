@@ -10,10 +10,10 @@ use futures::future::{Either, select};
 use millrace_wal::{StoreError, ZoneStore};
 use tokio::time::{Instant, timeout};
 
-use super::PAGE_BYTES;
 use super::breaker::Breaker;
 use super::latency::Latencies;
 use super::stats::CacheStats;
+use super::{PAGE_BYTES, RANGE_BYTES_MAX};
 
 /// A request without an answer fails after this long, plus a second for every 4 MiB.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct GuardedStore {
     store: Arc<dyn ZoneStore>,
     breaker: Breaker,
-    latencies: Latencies,
+    /// Of short requests, and of those whose transfer takes time.
+    latencies: [Latencies; 2],
     stats: Arc<CacheStats>,
 }
 
@@ -31,7 +32,7 @@ impl GuardedStore {
         Self {
             store,
             breaker: Breaker::new(),
-            latencies: Latencies::default(),
+            latencies: Default::default(),
             stats,
         }
     }
@@ -60,7 +61,8 @@ impl GuardedStore {
     /// Makes the request. If it is slow, makes it a second time and takes the first answer.
     async fn hedged(&self, key: &str, range: Range<u64>) -> Result<Option<Vec<Bytes>>, StoreError> {
         let began = Instant::now();
-        let slow_after = self.latencies.begin();
+        let latencies = &self.latencies[usize::from(range.end - range.start > RANGE_BYTES_MAX)];
+        let slow_after = latencies.begin();
         let mut first = pin!(self.request(key, range.clone()));
         let in_time = match slow_after {
             Some(slow_after) => timeout(slow_after, first.as_mut()).await.ok(),
@@ -68,7 +70,7 @@ impl GuardedStore {
         };
         let result = match in_time {
             Some(result) => result,
-            None if self.latencies.may_hedge() => {
+            None if latencies.may_hedge() => {
                 self.stats.hedges.inc();
                 let second = pin!(self.request(key, range));
                 match select(first, second).await {
@@ -80,7 +82,7 @@ impl GuardedStore {
             None => first.await,
         };
         if result.is_ok() {
-            self.latencies.observe(began.elapsed());
+            latencies.observe(began.elapsed());
         }
         result
     }

@@ -23,6 +23,7 @@ pub(crate) struct TestStore {
     gets: Mutex<Vec<(String, Range<u64>)>>,
     running: AtomicUsize,
     most: AtomicUsize,
+    pub(crate) marks: AtomicUsize,
 }
 
 impl TestStore {
@@ -35,12 +36,17 @@ impl TestStore {
             gets: Mutex::default(),
             running: AtomicUsize::new(0),
             most: AtomicUsize::new(0),
+            marks: AtomicUsize::new(0),
         })
     }
 
     /// Reads so far, refused ones included.
     pub fn requests(&self) -> usize {
         self.gets.lock().len()
+    }
+
+    pub(crate) fn requested_bytes(&self) -> u64 {
+        self.gets.lock().iter().map(|(_, it)| it.end - it.start).sum()
     }
 
     /// The most reads that were under way at a time.
@@ -94,6 +100,10 @@ impl ZoneStore for TestStore {
 
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.inner.delete(key).await
+    }
+
+    fn mark_corrupt(&self, _key: &str) {
+        self.marks.fetch_add(1, Ordering::Relaxed);
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use millrace_api::position::SeqNum;
 use millrace_wal::{FRAME_HEADER_LEN, FormatError, Frame, FrameHeader, FrameKind};
 
-use super::plan::{Unit, part_of};
+use super::plan::Unit;
 use super::{SegmentRange, SegmentRef};
 
 /// Cuts frames out of adjacent bytes. Checks the CRCs of each frame, and that it is the one that belongs there.
@@ -80,7 +80,7 @@ impl Assembler {
         }
         let mut place = self.at.take().expect("the first unit of a segment begins it");
         for (number, page) in unit.pages().zip(pages) {
-            let bytes = part_of(&page, u64::from(number), &(unit.start..unit.end));
+            let bytes = unit.part_of(&page, number);
             if let Err(error) = self.take_bytes(&mut place, number, &page, bytes, frames) {
                 return Err(self.bad(&place, error));
             }

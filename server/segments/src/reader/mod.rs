@@ -26,7 +26,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt};
 use millrace_api::id::StreamId;
 use millrace_api::position::{SeqNum, Timestamp};
-use millrace_api::read::Seek;
+use millrace_api::read::{ReadLimits, Seek};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 use millrace_metadata::query::ManifestRecord;
 use millrace_raft::error::MetaError;
@@ -35,21 +35,21 @@ use millrace_server_base::traces::{FROM, KEY, Trace};
 use millrace_wal::joined;
 use millrace_wal::segment::{MANIFEST_LEN_MAX, Manifest};
 use millrace_wal::{Frame, FrameHeader, StoreError};
-use plan::{Plan, Unit};
+use plan::{PAGE_WEIGHT, Plan, Unit};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::{PageCache, PageError};
 use crate::manifest;
 
-/// Pages of one reader.
+/// The fetches of one reader. It starts with one unit of pages, or with up to 32 small runs.
 const WINDOW: Window = Window {
-    due: plan::PAGES_PER_UNIT,
+    due: plan::PAGES_PER_UNIT * PAGE_WEIGHT,
     waiting: 0,
     // So that a short read has not fetched much in vain.
-    grown_at_first: 2,
-    // This is enough to take 200 MiB a second from a store that needs 100 ms for a few of them.
-    grown_max: 32,
+    grown_at_first: 2 * PAGE_WEIGHT,
+    // This is enough to take 200 MiB a second from a store that needs 100 ms for a few pages.
+    grown_max: 32 * PAGE_WEIGHT,
 };
 /// How often bytes that fail their check are fetched again.
 const RELOADS_MAX: u32 = 2;
@@ -95,6 +95,8 @@ pub struct SegmentRange {
     pub floor: SeqNum,
     /// Behind the last record wanted. All records between `floor` and here are in segments.
     pub end: SeqNum,
+    /// Where the reader will probably stop. Small runs beyond that are not fetched ahead.
+    pub limits: ReadLimits,
     pub source: Arc<dyn SegmentSource>,
     /// What the read is a part of, if it is traced.
     pub trace: Option<Trace>,
@@ -180,8 +182,8 @@ impl SegmentReader {
     }
 
     /// The frames of the range in order, each checked. If segments are replaced while they are read, a frame may begin
-    /// with records that have come already; no record is left out. Frames share the memory of their page, a mebibyte,
-    /// unless they span two.
+    /// with records that have come already; no record is left out. Frames share the memory of their small run, or of
+    /// their page unless they span two.
     ///
     /// Nothing is fetched unless the stream is polled. Nothing follows after an error.
     pub fn frames(self: Arc<Self>, range: SegmentRange) -> BoxStream<'static, Result<Vec<Frame>, ReadError>> {
@@ -217,11 +219,17 @@ impl SegmentReader {
     /// The pages of the unit.
     fn fetch(&self, unit: Unit, trace: Option<&Trace>) -> BoxFuture<'static, Fetched> {
         let (cache, segment, pages) = (self.pages.clone(), unit.segment.clone(), unit.pages());
-        let span = trace.map(|trace| trace.part("page"));
+        let (exact_range, span) = (unit.exact_range(), trace.map(|trace| trace.part("page")));
         // In a task of its own it goes on while the reader is busy.
         let fetch = AbortOnDropHandle::new(tokio::spawn(async move {
-            let found = cache.pages_and_origin(segment.object, segment.object_len, pages);
-            let (pages, origin) = found.await?;
+            let (object, len) = (segment.object, segment.object_len);
+            let (pages, origin) = match exact_range {
+                Some(range) => {
+                    let (bytes, origin) = cache.range(object, len, range).await?;
+                    (vec![bytes], origin)
+                }
+                None => cache.pages_and_origin(object, len, pages).await?,
+            };
             if let Some(mut span) = span {
                 span.say(KEY, segment.object.to_string());
                 span.say(FROM, origin.as_str());
@@ -296,7 +304,11 @@ impl Walk {
             _ => 0,
         };
         for (page, seen) in pages {
-            self.reader.pages.forget(object, page, &seen).await;
+            let (cache, len) = (&self.reader.pages, unit.segment.object_len);
+            match unit.exact_range() {
+                Some(range) => cache.forget_range(object, len, range, &seen).await,
+                None => cache.forget(object, page, &seen).await,
+            }
         }
         if before == RELOADS_MAX {
             return Err(ReadError::Corrupt {

@@ -5,6 +5,8 @@
 //!  pages  │        │        │        │        │        │
 //!  units    └─ 1 ──┴─── 2 ───────────┴────── 3 ──────┘
 //! ```
+//!
+//! A small run is one unit, which is fetched by its exact range.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,18 +15,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use millrace_api::position::{SeqNum, Timestamp};
-use millrace_api::read::Seek;
+use millrace_api::read::{ReadLimits, Seek};
+use millrace_api::segment::RunPlace;
 use millrace_server_base::read_ahead::Part;
 use millrace_wal::segment::SEGMENT_OBJECT_LEN_MAX;
 use millrace_wal::{FormatError, RunIndex, RunIndexEntry};
 
 use super::{ReadError, SegmentRange, SegmentRef, checked};
-use crate::cache::{PAGE_BYTES, PageCache};
+use crate::cache::{PAGE_BYTES, PageCache, RANGE_BYTES_MAX, pages_of, part_of};
 
 /// The most pages of one unit.
 pub(super) const PAGES_PER_UNIT: u32 = 2;
-/// A run of at most this many bytes is read from its start, without its index.
-const INDEXED_BYTES: u64 = 256 << 10;
+/// A unit weighs one for this many bytes.
+const WEIGHT_BYTES: u64 = 64 << 10;
+pub(super) const PAGE_WEIGHT: u32 = (PAGE_BYTES / WEIGHT_BYTES) as u32;
+/// The memory of a request for a small run, beside its bytes.
+const REQUEST_BYTES: u64 = 16 << 10;
 /// The least that the first unit of a read holds, if the run has it: a frame of the usual size, and more.
 const FIRST_BYTES: u64 = 128 << 10;
 /// Segments that are looked up at a time.
@@ -40,23 +46,50 @@ pub(super) struct Unit {
     pub(super) end: u64,
     /// Set if the unit does not continue another one: a frame begins at its start, with this record.
     pub(super) begins: Option<SeqNum>,
+    /// The read's limits probably end before it.
+    is_beyond_limits: bool,
 }
 
 impl Unit {
     pub(super) fn pages(&self) -> Range<u32> {
-        // An object has far fewer than 2^32 pages.
-        (self.start / PAGE_BYTES) as u32..self.end.div_ceil(PAGE_BYTES) as u32
+        pages_of(&(self.start..self.end))
+    }
+
+    /// All frames of its run, if that is small. They come as one piece instead of pages.
+    pub(super) fn exact_range(&self) -> Option<Range<u64>> {
+        let place = &self.segment.place;
+        is_small(place).then(|| place.offset..place.index_offset())
+    }
+
+    /// Its bytes in a page or piece that was fetched for it.
+    pub(super) fn part_of(&self, fetched: &Bytes, number: u32) -> Bytes {
+        match self.exact_range() {
+            Some(range) => fetched.slice((self.start - range.start) as usize..),
+            None => part_of(fetched, number, &(self.start..self.end)),
+        }
     }
 }
 
-/// Its weight is its number of pages.
+/// A small run is read from its start, without its index.
+fn is_small(place: &RunPlace) -> bool {
+    place.frames_len <= RANGE_BYTES_MAX
+}
+
 impl Part for Unit {
     fn weight(&self) -> u32 {
-        self.pages().len() as u32
+        match self.exact_range() {
+            // No window has room for it, so it is fetched only when it is due.
+            Some(_) if self.is_beyond_limits => u32::MAX / 2,
+            Some(range) => (range.end - range.start).div_ceil(WEIGHT_BYTES) as u32,
+            None => self.pages().len() as u32 * PAGE_WEIGHT,
+        }
     }
 
     fn bytes(&self) -> u64 {
-        u64::from(self.weight()) * PAGE_BYTES
+        match self.exact_range() {
+            Some(range) => range.end - range.start + REQUEST_BYTES,
+            None => self.pages().len() as u64 * PAGE_BYTES,
+        }
     }
 }
 
@@ -74,6 +107,8 @@ pub(super) struct Plan {
     fresh: bool,
     /// The timestamp by which the first segment has to be found.
     by_time: Option<Timestamp>,
+    /// What the read's limits leave for the segments that are not planned yet.
+    left: ReadLimits,
 }
 
 /// The rest of a run.
@@ -81,6 +116,7 @@ struct Current {
     segment: Arc<SegmentRef>,
     at: u64,
     begins: Option<SeqNum>,
+    is_beyond_limits: bool,
 }
 
 impl Plan {
@@ -90,6 +126,7 @@ impl Plan {
             Seek::Timestamp(timestamp) => (range.floor, Some(timestamp)),
         };
         Self {
+            left: range.limits,
             range,
             cache,
             next_seq,
@@ -114,6 +151,7 @@ impl Plan {
                 segment,
                 at: offset,
                 begins: Some(begins),
+                is_beyond_limits: false,
             }),
             by_time: None,
             ..Self::new(range, cache)
@@ -151,10 +189,26 @@ impl Plan {
                     at: place.offset + begin.offset,
                     begins: Some(begin.first_seq),
                     segment: Arc::new(segment.clone()),
+                    is_beyond_limits: !self.spend_limits(&place),
                 });
             }
             self.next_seq = place.end_seq;
         }
+    }
+
+    /// Returns whether the limits had anything left for the run. Of a run that is begun inside, it counts only what is certain.
+    fn spend_limits(&mut self, place: &RunPlace) -> bool {
+        let (records, bytes) = match self.range.seek {
+            Seek::Timestamp(timestamp) if timestamp > place.first_timestamp => (1, 0),
+            _ if self.next_seq > place.first_seq => (place.end_seq - self.next_seq, 0),
+            _ => (place.end_seq - place.first_seq, place.metered_bytes),
+        };
+        let before = self.left;
+        self.left.count = before.count.map(|left| left.saturating_sub(records as usize));
+        self.left.bytes = before.bytes.map(|left| left.saturating_sub(bytes as usize));
+        before.count != Some(0)
+            && before.bytes != Some(0)
+            && before.until.is_none_or(|until| place.first_timestamp < until)
     }
 
     /// The next unit of the current run.
@@ -162,7 +216,10 @@ impl Plan {
         let current = self.current.as_mut()?;
         let (start, run_end) = (current.at, current.segment.place.index_offset());
         let page = start / PAGE_BYTES;
-        let pages = if !self.fresh || start % PAGE_BYTES + FIRST_BYTES > PAGE_BYTES {
+        let pages = if !self.fresh
+            || is_small(&current.segment.place)
+            || start % PAGE_BYTES + FIRST_BYTES > PAGE_BYTES
+        {
             u64::from(PAGES_PER_UNIT)
         } else {
             1
@@ -174,6 +231,7 @@ impl Plan {
             start,
             end,
             begins: current.begins.take(),
+            is_beyond_limits: current.is_beyond_limits,
         };
         current.at = end;
         if end == run_end {
@@ -220,7 +278,7 @@ impl Plan {
             _ => None,
         };
         let inside = by_time.is_some() || self.next_seq > place.first_seq;
-        if place.frames_len <= INDEXED_BYTES || !inside {
+        if is_small(place) || !inside {
             return Ok(start);
         }
         let index = self.index(segment).await?;
@@ -255,12 +313,4 @@ fn corrupt(segment: &SegmentRef, offset: u64, why: &dyn std::fmt::Display) -> Re
         offset,
         why: why.to_string(),
     }
-}
-
-/// The part of an object's `range` that is in its page `number`. Shares the page's memory.
-pub(super) fn part_of(page: &Bytes, number: u64, range: &Range<u64>) -> Bytes {
-    let page_start = number * PAGE_BYTES;
-    let end = range.end.saturating_sub(page_start).min(page.len() as u64);
-    let start = range.start.saturating_sub(page_start).min(end);
-    page.slice(start as usize..end as usize)
 }

@@ -13,7 +13,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
 use millrace_api::position::{SeqNum, Timestamp};
-use millrace_api::read::Seek;
+use millrace_api::read::{ReadLimits, Seek};
 use millrace_metadata::query::{ChainLink, ManifestRecord, PackedSegment, SegmentRow};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -90,7 +90,7 @@ impl Frontend {
     pub(super) fn in_segments(
         self: &Arc<Self>,
         stream: StreamId,
-        seek: Seek,
+        (seek, limits): (Seek, ReadLimits),
         view: ReadView,
         end: SeqNum,
         known_at: u64,
@@ -104,6 +104,7 @@ impl Frontend {
                 seek,
                 floor,
                 end,
+                limits,
                 source: Arc::new(Segments {
                     meta,
                     reader: reader.clone(),

@@ -306,6 +306,28 @@ async fn a_bad_copy_is_dropped_by_the_node_that_gave_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_bad_range_from_a_page_that_was_not_kept_is_reloaded_from_the_store() {
+    let cell = Cell::new(&[A, B, C]).await;
+    let ((page, owner), object) = (cell.page_of_another(A), object_id(1));
+    let (key, cache) = (PageKey { object, page }, cell.cache(A));
+    let bad = Bytes::from(vec![0xff; cell.written(page).len()]);
+    cell.cache(owner).kept.put(key, bad).await;
+    let range = |len: u64| u64::from(page) * PAGE_BYTES..u64::from(page) * PAGE_BYTES + len;
+    let read = async |len| cache.range(object, OBJECT_LEN, range(len)).await.unwrap().0;
+    for len in 1..4 {
+        read(len).await;
+    }
+    // The fourth miss fetches the page. No later one does.
+    for len in 10..15 {
+        let seen = read(len).await;
+        assert_eq!(seen == [0xff; 10][..], len == 10);
+        cache.kept.forget(key, |_| true).await;
+        cache.forget_range(object, OBJECT_LEN, range(len), &seen).await;
+        assert_eq!(read(len).await, cell.written(page)[..len as usize]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_two_bad_copies_the_store_is_read_without_a_detour() {
     let cell = Cell::new(&[A, B, C]).await;
     let (page, _) = cell.page_of_another(A);

@@ -51,6 +51,13 @@ impl Remaining {
         }
     }
 
+    pub fn limits(&self) -> ReadLimits {
+        let Self {
+            count, bytes, until, ..
+        } = *self;
+        ReadLimits { count, bytes, until }
+    }
+
     pub fn is_exhausted(&self) -> bool {
         self.ended || self.count == Some(0) || self.bytes == Some(0)
     }

@@ -394,10 +394,10 @@ impl ReadSession {
                 }));
             }
             ReadReply::Segments { end, known_at, view } => {
-                let stream = self.resolved.stream;
-                let stored = self
-                    .frontend
-                    .in_segments(stream, seek, view, end, known_at, self.trace.clone());
+                let (stream, wanted) = (self.resolved.stream, (seek, self.remaining.limits()));
+                let stored =
+                    self.frontend
+                        .in_segments(stream, wanted, view, end, known_at, self.trace.clone());
                 self.source = Source::Stored(stored);
             }
             ReadReply::AtTail { .. } => {}

@@ -34,9 +34,10 @@ impl ReadSession {
             unflushed: Default::default(),
         };
         self.look_at(view);
-        let stored =
-            self.frontend
-                .in_segments(stream, self.seek, view, flushed.seq_num, 0, self.trace.clone());
+        let wanted = (self.seek, self.remaining.limits());
+        let stored = self
+            .frontend
+            .in_segments(stream, wanted, view, flushed.seq_num, 0, self.trace.clone());
         self.source = Source::Stored(stored.without_last());
         self.search = None;
         true

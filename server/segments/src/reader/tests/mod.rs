@@ -11,6 +11,8 @@ use millrace_wal::{FrameFlags, FrameKind, FrameWriter, ReadRange, SegmentObjectB
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+mod small_runs;
+
 use super::*;
 use crate::cache::test_store::{TestStore, object_id};
 use crate::cache::{PAGE_BYTES, PageCacheOptions};
@@ -156,6 +158,7 @@ impl Segments {
             seek,
             floor,
             end,
+            limits: ReadLimits::default(),
             source: self.source.clone(),
             trace: None,
         }
