@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Request, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::future::{Either, select};
@@ -30,11 +30,14 @@ use tokio::time::Instant;
 
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
+use crate::http::durable::gzip;
 use crate::intake::{BodyBudget, Intake};
 
 const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
 /// Announces that the response ends with a [mark](Framing::end_mark). It has the value for the client's `cache-control`.
 const HAS_END_MARK: HeaderName = HeaderName::from_static("millrace-end-mark");
+/// Replaces `content-encoding: gzip`, which a proxy could undo. It has the value for the client's `cache-control`.
+const IS_GZIP: HeaderName = HeaderName::from_static("millrace-gzip");
 const UNRESPONSIVE: &str = "it does not respond";
 /// A read that is lost after this time was waiting for records.
 const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -77,6 +80,9 @@ pub(crate) struct Envelope {
     /// See [`with_end_mark`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_end_mark: bool,
+    /// See [`hide_encoding`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_gzip: bool,
     /// See [`RequestContext::must_not_wait`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     must_not_wait: bool,
@@ -251,6 +257,7 @@ async fn send_once(
         client,
         is_http_10: parts.version == Version::HTTP_10,
         wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),
+        accepts_gzip: shape.framing == Some(Framing::Content) && gzip::is_accepted(&parts),
         must_not_wait,
     };
     parts.extensions.clear();
@@ -328,19 +335,35 @@ pub(crate) fn with_end_mark(mut response: Response, mark: &'static [u8]) -> Resp
     if response.status() != StatusCode::OK || has_length {
         return response;
     }
-    // No cache may hand the mark to a client.
-    let (headers, no_store) = (
-        response.headers_mut(),
-        HeaderValue::from_static("no-store, no-transform"),
-    );
-    let caching = headers.insert(header::CACHE_CONTROL, no_store.clone());
-    headers.insert(HAS_END_MARK, caching.unwrap_or(no_store));
+    announce(HAS_END_MARK, response.headers_mut());
     response.map(|body| {
         Body::from_stream(
             body.into_data_stream()
                 .chain(stream::iter([Ok(Bytes::from_static(mark))])),
         )
     })
+}
+
+/// Makes a compressed Durable Streams response opaque to the proxies between the locations.
+pub(crate) fn hide_encoding(response: &mut Response) {
+    if response.headers_mut().remove(header::CONTENT_ENCODING).is_some() {
+        announce(IS_GZIP, response.headers_mut());
+    }
+}
+
+/// Says that only the forwarder can use the body as it is, so no cache may hand it to a client.
+fn announce(name: HeaderName, headers: &mut HeaderMap) {
+    let no_store = HeaderValue::from_static("no-store, no-transform");
+    let caching = headers.insert(header::CACHE_CONTROL, no_store.clone());
+    headers.insert(name, caching.unwrap_or(no_store));
+}
+
+/// Undoes [`announce`], and returns whether the response had that header.
+fn take_announcement(name: HeaderName, headers: &mut HeaderMap) -> bool {
+    let caching = headers.remove(name);
+    caching
+        .map(|it| headers.insert(header::CACHE_CONTROL, it))
+        .is_some()
 }
 
 fn not_applied(why: String) -> ServiceError {

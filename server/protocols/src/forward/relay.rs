@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, stream};
@@ -34,7 +34,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::boundary::Boundary;
-use super::{Framing, HAS_END_MARK, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome};
+use super::{
+    Framing, HAS_END_MARK, IS_GZIP, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome,
+    take_announcement,
+};
 use crate::grpc::trailers;
 use crate::http::durable::sse::LIFETIME_MIN;
 use crate::http::{frames, sse};
@@ -307,10 +310,12 @@ impl Relay {
         if parts.headers.remove(outcome::MISDIRECTED).is_some() {
             self.pool.retire(stream);
         }
-        let caching = parts.headers.remove(HAS_END_MARK);
-        let has_end_mark = caching
-            .map(|it| parts.headers.insert(header::CACHE_CONTROL, it))
-            .is_some();
+        let has_end_mark = take_announcement(HAS_END_MARK, &mut parts.headers);
+        if take_announcement(IS_GZIP, &mut parts.headers) {
+            parts
+                .headers
+                .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        }
         if has_end_mark {
             // A buffering proxy may have added it, with the mark's bytes.
             parts.headers.remove(header::CONTENT_LENGTH);

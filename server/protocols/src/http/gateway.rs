@@ -292,6 +292,9 @@ where
                     .headers_mut()
                     .insert(CODE, HeaderValue::from_static(code.as_str()));
             }
+            if was_forwarded && framing == Some(Framing::Content) {
+                forward::hide_encoding(&mut response);
+            }
             Ok(
                 match framing.and_then(Framing::end_mark).filter(|_| wants_end_mark) {
                     Some(mark) => forward::with_end_mark(response, mark),

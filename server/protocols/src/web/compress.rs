@@ -1,8 +1,8 @@
 //! Compression of replies that are sent whole.
 //!
 //! Sessions bypass it. They compress their own frames and must not wait for a compressor, which also takes about as
-//! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed, and neither is the Durable
-//! Streams protocol, whose responses have no size limit.
+//! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed. The Durable Streams
+//! protocol, whose responses have no size limit, compresses its own.
 //!
 //! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 

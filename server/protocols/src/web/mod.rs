@@ -92,6 +92,7 @@ pub fn router(
         .with_state(app);
     // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.
     let layers = (
+        MapResponseLayer::new(reply::with_one_vary),
         option_layer(cors::layer(options.cors)),
         option_layer(gateway),
         MapResponseLayer::new(reply::uncached),

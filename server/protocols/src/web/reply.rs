@@ -122,3 +122,23 @@ impl http_body::Body for Parts {
         SizeHint::with_exact(self.left)
     }
 }
+
+/// Joins the `Vary` lines of a handler and of CORS. The cache of nginx before 1.23 heeds only the last line.
+pub(super) fn with_one_vary(mut response: Response) -> Response {
+    let lines = response.headers().get_all(header::VARY);
+    if lines.iter().nth(1).is_some() {
+        let mut names = Vec::new();
+        for name in lines
+            .iter()
+            .flat_map(|it| it.as_bytes().split(|byte| *byte == b','))
+        {
+            // A forwarded response has those of CORS twice.
+            if !names.contains(&name.trim_ascii()) {
+                names.push(name.trim_ascii());
+            }
+        }
+        let joined = HeaderValue::try_from(names.join(&b", "[..])).expect("it has only parts of headers");
+        response.headers_mut().insert(header::VARY, joined);
+    }
+    response
+}

@@ -22,7 +22,7 @@ type Header<'a> = (&'a str, &'a str);
 pub const JSON: Header = ("content-type", "application/json");
 pub const CLOSE: Header = ("stream-closed", "true");
 pub const FORK: Header = ("stream-forked-from", "/v1/stream/s");
-const KEY: Header = (
+pub const KEY: Header = (
     "s2-encryption-key",
     "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=",
 );

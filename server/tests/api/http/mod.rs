@@ -13,6 +13,7 @@ mod descriptions;
 mod dormant;
 pub mod durable;
 mod durable_edges;
+mod durable_gzip;
 mod encryption;
 mod frames;
 mod imports;

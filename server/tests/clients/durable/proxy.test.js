@@ -51,6 +51,21 @@ test.for([
   }
 });
 
+test("the cache keeps a compressed page apart from the plain one", async () => {
+  const { url } = await DurableStream.create({ url: caching.urlOf("gzip"), contentType, body: '["first"]' });
+  const message = "word ".repeat(1000);
+  const { poll } = await follow(url, message, { "accept-encoding": "gzip" });
+  for (const [accepted, ...expected] of [
+    ["gzip", "HIT", "gzip"],
+    ["identity", "MISS", null],
+    ["identity", "HIT", null],
+  ]) {
+    const again = await fetch(poll, { headers: { "accept-encoding": accepted } });
+    expect([again.headers.get("x-cache"), again.headers.get("content-encoding")]).toEqual(expected);
+    expect(await again.json()).toEqual([message]);
+  }
+});
+
 test("an EventSource repeats nothing when it reconnects, and stops at the end", async () => {
   const handle = await DurableStream.create({ url: node.urlOf("events"), contentType, body: '["first"]' });
   const [source, received] = [new EventSource(`${caching.urlOf("events")}?offset=-1&live=sse`), []];

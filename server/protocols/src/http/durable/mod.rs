@@ -3,6 +3,7 @@
 //! The basin never comes from a header, which caches would overlook.
 
 pub(super) mod alias;
+pub(crate) mod gzip;
 mod headers;
 mod ingest;
 mod read;

@@ -15,6 +15,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::limits::BATCH_METERED_BYTES_MAX;
 use millrace_api::record::metered_bytes;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::{Held, Lease};
 use millrace_server_base::rpc::output::{Broken, Output, written_by};
 use millrace_server_service::access::Access;
 use millrace_server_service::operations::Rendering;
@@ -24,6 +25,7 @@ use serde::Deserialize;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
+use super::gzip::{self, COMPRESS_ABOVE, Gzip};
 use super::headers::{self, set};
 use super::{StreamRequest, sse};
 use crate::revocable::revocable;
@@ -33,6 +35,8 @@ use crate::web::reply;
 
 /// How long [`measure`] may delay the headers. Clients and proxies wait for them for 30 to 60 seconds.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A response up to this length is kept while it is measured, if memory is to spare.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 /// How long a long poll goes on after its client has closed its side. It counts as a session meanwhile.
 const HALF_CLOSED_WAIT: Duration = Duration::from_secs(2);
 
@@ -133,18 +137,38 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
     let mut content = Content::of(&reader);
     let (mut first, is_last) = next_chunk(access, &mut reader, &mut content).await?;
     if is_last {
-        *response.body_mut() = Body::from(first);
+        let body = encode_whole(request, &reader, &mut response, first);
+        *response.body_mut() = Body::from(reader.until_sent(body));
         return Ok(response);
     }
+    let mut gzip = None;
     if may_hide_a_cut(&request.parts, content.is_json) {
-        let first_len = std::mem::take(&mut first).len();
-        if let Ok(rest_len) = timeout(MEASURE_TIMEOUT, measure(access, &mut reader, &mut content)).await {
-            set(&mut response, header::CONTENT_LENGTH, first_len + rest_len?);
+        let measured = measure(access, &mut reader, &mut content, std::mem::take(&mut first));
+        match timeout(MEASURE_TIMEOUT, measured).await.ok().transpose()? {
+            Some(Measured::Whole(whole, lease)) => {
+                let mut body = [encode_whole(request, &reader, &mut response, whole).into()];
+                Held::until_sent(lease, &mut body);
+                let [body] = body;
+                *response.body_mut() = Body::from(body);
+                return Ok(response);
+            }
+            // Its compressed length would depend on where the pages of the second reading end.
+            Some(Measured::Length(len)) => set(&mut response, header::CONTENT_LENGTH, len),
+            None => {}
         }
         reader.rewind();
         content = Content::of(&reader);
+    } else if may_compress(request, &reader) {
+        declare_gzip(&mut response);
+        gzip = Some(Gzip::default());
     }
-    let session = access.for_session();
+    let mut encode = move |reader: &mut Reader, chunk: Vec<u8>, is_last| {
+        reader.until_sent(match &mut gzip {
+            Some(gzip) => gzip.encode(&chunk, is_last),
+            None => chunk,
+        })
+    };
+    let (session, first) = (access.for_session(), encode(&mut reader, first, false));
     *response.body_mut() = written_by(|output| async move {
         send(&output, first).await?;
         loop {
@@ -152,10 +176,13 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
             let (chunk, is_last) = next
                 .inspect_err(|failure| note_failure(&session, failure))
                 .map_err(|_| Broken)?;
+            let chunk = encode(&mut reader, chunk, is_last);
             send(&output, chunk).await?;
             if is_last {
                 return Ok::<(), Broken>(());
             }
+            // Compressed pages may never fill the socket.
+            yield_now().await;
         }
     });
     Ok(revocable(access, response))
@@ -169,32 +196,81 @@ fn may_hide_a_cut(request: &Parts, is_json: bool) -> bool {
     request.version == Version::HTTP_10 || (!is_json && request.headers.contains_key("x-forwarded-for"))
 }
 
-/// Reads the rest only to learn its length.
-async fn measure(access: &Access, reader: &mut Reader, content: &mut Content) -> Result<usize, Failure> {
-    let mut len = 0;
+enum Measured {
+    Whole(Vec<u8>, Lease),
+    Length(usize),
+}
+
+/// Reads what follows the `first` chunk.
+async fn measure(
+    access: &Access,
+    reader: &mut Reader,
+    content: &mut Content,
+    first: Vec<u8>,
+) -> Result<Measured, Failure> {
+    let mut kept = Some((Vec::new(), access.responses().lease()));
+    let (mut len, mut chunk, mut is_last) = (0, first, false);
     loop {
-        let (chunk, is_last) = next_chunk(access, reader, content).await?;
         len += chunk.len();
+        // Twice its length covers the vector's spare room, and a compressed copy.
+        kept.take_if(|(_, lease)| len > KEPT_BYTES_MAX || !lease.try_grow_spare(2 * len + COMPRESS_ABOVE));
+        if let Some((whole, _)) = &mut kept {
+            whole.extend(&chunk);
+        }
+        // This also frees the page's reservation.
+        drop(reader.until_sent(chunk));
         if is_last {
-            return Ok(len);
+            return Ok(kept.map_or(Measured::Length(len), |(whole, lease)| {
+                Measured::Whole(whole, lease)
+            }));
         }
         yield_now().await;
+        (chunk, is_last) = next_chunk(access, reader, content).await?;
     }
 }
 
-/// Also returns whether it is the last one.
+/// Not an encrypted stream, where the compressed length would tell an observer about the content.
+fn may_compress(request: &StreamRequest, reader: &Reader) -> bool {
+    !is_binary(reader) && !reader.state.is_encrypted() && gzip::is_accepted(&request.parts)
+}
+
+/// Compresses a complete body if that is allowed and makes it shorter.
+fn encode_whole(
+    request: &StreamRequest,
+    reader: &Reader,
+    response: &mut Response,
+    mut body: Vec<u8>,
+) -> Vec<u8> {
+    if body.len() > COMPRESS_ABOVE && may_compress(request, reader) {
+        let compressed = Gzip::default().encode(&body, true);
+        if compressed.len() < body.len() {
+            declare_gzip(response);
+            body = compressed;
+        }
+    }
+    body.shrink_to_fit();
+    body
+}
+
+fn declare_gzip(response: &mut Response) {
+    set(response, header::CONTENT_ENCODING, "gzip");
+    // The bytes depend on where pages end.
+    let etag = response.headers().get(header::ETAG);
+    if let Some(weak) = etag.and_then(|it| Some(format!("W/{}", it.to_str().ok()?))) {
+        set(response, header::ETAG, weak);
+    }
+}
+
+/// Also returns whether it is the last one. The reader still has its reservation.
 async fn next_chunk(
     access: &Access,
     reader: &mut Reader,
     content: &mut Content,
-) -> Result<(Bytes, bool), Failure> {
+) -> Result<(Vec<u8>, bool), Failure> {
     loop {
         let page = next_page(access, reader).await?;
         if page.is_up_to_date || has_content(&page) {
-            return Ok((
-                reader.until_sent(content.render(&page, page.is_up_to_date)),
-                page.is_up_to_date,
-            ));
+            return Ok((content.render(&page, page.is_up_to_date), page.is_up_to_date));
         }
     }
 }
@@ -224,8 +300,9 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
             let caching = page_caching(request, &reader, start, &page);
             let mut response = head(request, &reader, start, &page, caching);
             if response.status() == StatusCode::OK {
-                *response.body_mut() =
-                    Body::from(reader.until_sent(Content::of(&reader).render(&page, true)));
+                let body = Content::of(&reader).render(&page, true);
+                let body = encode_whole(request, &reader, &mut response, body);
+                *response.body_mut() = Body::from(reader.until_sent(body));
             }
             return Ok(response);
         }
@@ -283,16 +360,22 @@ fn head(request: &StreamRequest, reader: &Reader, start: Start, page: &Page, cac
     let lists = request.parts.headers.get_all(header::IF_NONE_MATCH).iter();
     let mut known = lists
         .filter_map(|list| list.to_str().ok())
-        .flat_map(|list| list.split(','));
-    // A proxy that compresses makes the tag weak.
-    if known.any(|tag| tag.trim().trim_start_matches("W/") == etag) {
+        .flat_map(|list| list.split(',').map(str::trim));
+    let matched = known.find(|tag| tag.trim_start_matches("W/") == etag);
+    if matched.is_some() {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     }
-    set(&mut response, header::ETAG, etag);
+    // The weak tag confirms a cache's compressed copy, so only a client that accepts one may get it.
+    let is_weak = matched.is_some_and(|tag| tag != etag) && may_compress(request, reader);
+    set(
+        &mut response,
+        header::ETAG,
+        if is_weak { format!("W/{etag}") } else { etag },
+    );
     if !reader.state.is_encrypted() {
         set(&mut response, header::CACHE_CONTROL, caching);
-        // A gateway may have removed the header after checking it.
-        set(&mut response, header::VARY, header::AUTHORIZATION);
+        // A gateway may have removed `Authorization` after checking it.
+        set(&mut response, header::VARY, "authorization, accept-encoding");
     }
     response
 }

@@ -1,0 +1,114 @@
+//! Compresses a response page by page into one gzip stream.
+//!
+//! Each page gets a compressor of its own, so a stalled reader holds only a checksum. The trailer follows only the last page.
+//! Browsers accept a stream without it, so it does not replace the other signs of a cut.
+
+use axum::http::header;
+use axum::http::request::Parts;
+use flate2::{Compress, Compression, Crc, FlushCompress, Status};
+use millrace_api::s2s::Compression as Coding;
+
+use crate::forward::Envelope;
+
+/// Shorter responses and pages are not compressed.
+pub(super) const COMPRESS_ABOVE: usize = 1024;
+/// Higher levels save 5% of a conversation, and take up to ten times as long on some content.
+const LEVEL: u32 = 2;
+/// Deflate, without a name or time, from an unknown system.
+const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+
+pub(crate) fn is_accepted(request: &Parts) -> bool {
+    if let Some(envelope) = request.extensions.get::<Envelope>() {
+        // The header can only be that of a proxy between the locations.
+        return envelope.accepts_gzip;
+    }
+    let lines = request.headers.get_all(header::ACCEPT_ENCODING).iter();
+    let mut offers = lines
+        .filter_map(|it| it.to_str().ok())
+        .flat_map(|it| it.split(','));
+    offers.any(|offer| Coding::from_accept_encoding(offer) == Coding::Gzip)
+}
+
+#[derive(Default)]
+pub(super) struct Gzip {
+    /// `None` before the first page.
+    checksum: Option<Crc>,
+}
+
+impl Gzip {
+    /// The result is at most a thousandth and 64 bytes longer than the page.
+    pub fn encode(&mut self, page: &[u8], is_last: bool) -> Vec<u8> {
+        let mut out = Vec::with_capacity(page.len() / 4 + 64);
+        let checksum = self.checksum.get_or_insert_with(|| {
+            out.extend(HEADER);
+            Crc::new()
+        });
+        checksum.update(page);
+        if page.len() > COMPRESS_ABOVE {
+            deflate(page, is_last, &mut out);
+        } else {
+            // A stored block, which needs no compressor.
+            let len = page.len() as u16;
+            out.push(is_last.into());
+            out.extend([len.to_le_bytes(), (!len).to_le_bytes()].as_flattened());
+            out.extend(page);
+        }
+        if is_last {
+            out.extend([checksum.sum().to_le_bytes(), checksum.amount().to_le_bytes()].as_flattened());
+        }
+        out
+    }
+}
+
+/// Appends blocks that end at a byte boundary, and refer to nothing before them.
+fn deflate(page: &[u8], is_last: bool, out: &mut Vec<u8>) {
+    let mut compressor = Compress::new(Compression::new(LEVEL), false);
+    let flush = if is_last {
+        FlushCompress::Finish
+    } else {
+        FlushCompress::Sync
+    };
+    loop {
+        let rest = &page[compressor.total_in() as usize..];
+        let status = compressor.compress_vec(rest, out, flush);
+        let status = status.expect("any input can be compressed");
+        // A flush is complete when it leaves room in the output.
+        if status == Status::StreamEnd || (!is_last && out.len() < out.capacity()) {
+            return;
+        }
+        out.reserve(page.len() / 4 + 64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use flate2::read::GzDecoder;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn any_pages_decode_as_one_stream_that_is_complete_only_with_the_last() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        for _ in 0..40 {
+            let (mut gzip, mut plain, mut sent) = (Gzip::default(), Vec::new(), Vec::new());
+            for left in (0..rng.random_range(1..6)).rev() {
+                let len = [0, 1, COMPRESS_ABOVE, COMPRESS_ABOVE + 1, 9000, 130_000][rng.random_range(0..6)];
+                let highest = [0, 3, 255][rng.random_range(0..3)];
+                let page: Vec<u8> = (0..len).map(|_| rng.random_range(0..=highest)).collect();
+                let encoded = gzip.encode(&page, left == 0);
+                assert!(encoded.len() <= len + len / 1000 + 64);
+                assert!(highest == 255 || len <= COMPRESS_ABOVE || encoded.len() < len / 2);
+                plain.extend(page);
+                sent.extend(encoded);
+                let mut decoded = Vec::new();
+                let is_whole = GzDecoder::new(&sent[..]).read_to_end(&mut decoded).is_ok();
+                assert_eq!(is_whole, left == 0);
+                assert!(!is_whole || decoded == plain);
+            }
+        }
+    }
+}
