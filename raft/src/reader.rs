@@ -54,9 +54,9 @@ impl StateReader {
         self.db.at_once(|state| queries(View::new(state)))
     }
 
-    /// The latest row, without a snapshot: one get.
+    /// [`View::basin`], which is cached until a basin changes.
     pub fn basin(&self, name: &BasinName) -> Result<Option<BasinRecord>, StoreError> {
-        View::new(&*self.db).basin(name)
+        self.db.lookups().basin(name, || View::new(&*self.db).basin(name))
     }
 
     /// The latest row, without a snapshot: one get.
@@ -94,9 +94,9 @@ impl StateReader {
         View::new(&*self.db).cell_id()
     }
 
-    /// The latest value, without a snapshot: one get.
+    /// [`View::version`], read again only after a change.
     pub fn version(&self) -> Result<Version, StoreError> {
-        View::new(&*self.db).version()
+        self.db.lookups().version(|| View::new(&*self.db).version())
     }
 
     /// The latest row, without a snapshot: one get.

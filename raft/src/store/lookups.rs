@@ -1,4 +1,5 @@
-//! Decoded rows that requests need all the time: streams by name, the list of channels, and the account.
+//! Decoded rows that requests need all the time: streams and basins by name, the list of channels, the account and the
+//! cluster version.
 //!
 //! A commit forgets exactly what it changed, after the write and before its entries count as applied. Whatever frees
 //! a name writes or removes the stream's row, so watching the `streams` family is enough. A row that was read while a
@@ -12,10 +13,11 @@ use millrace_api::id::StreamId;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::record::account::Account;
-use millrace_metadata::record::{ChannelRecord, StreamRecord};
+use millrace_metadata::record::{BasinRecord, ChannelRecord, StreamRecord};
 use millrace_metadata::state::keys::Family;
-use millrace_metadata::state::table::{ACCOUNT, Streams, Table};
+use millrace_metadata::state::table::{ACCOUNT, Streams, Table, VERSION};
 use millrace_metadata::state::txn::Changes;
+use millrace_metadata::version::Version;
 use parking_lot::RwLock;
 
 use crate::store::footprint::within_memory;
@@ -24,19 +26,23 @@ use crate::store::footprint::within_memory;
 const STREAMS_MAX: usize = 16_384;
 /// Assumed for each of them where memory is limited.
 const STREAM_BYTES: usize = 512;
+/// Basins that are kept. One more empties the cache.
+const BASINS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub struct Lookups(RwLock<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    /// Commits so far that changed a stream, a channel or the account.
+    /// Commits so far that changed something of a kind that is kept.
     commits: u64,
     by_name: HashMap<BasinName, HashMap<StreamName, Arc<StreamRecord>>>,
     by_id: BTreeMap<StreamId, (BasinName, Arc<StreamRecord>)>,
     channels: Option<Arc<[ChannelRecord]>>,
     account: Option<Option<Arc<Account>>>,
     owned_basins: HashSet<BasinName>,
+    basins: HashMap<BasinName, BasinRecord>,
+    version: Option<Version>,
 }
 
 /// What a commit makes out of date.
@@ -44,7 +50,8 @@ struct Kept {
 pub struct Outdated {
     streams: Vec<StreamId>,
     channels: bool,
-    account: bool,
+    /// The account, a basin or the version, which rarely change.
+    settings: bool,
 }
 
 impl Outdated {
@@ -55,8 +62,8 @@ impl Outdated {
                 Family::Streams if row.is_none() && planted(Bug::NameKeptAfterPurge) => {}
                 Family::Streams => outdated.streams.extend(Streams::parse_key(key).ok()),
                 Family::Channels | Family::Epochs => outdated.channels = true,
-                Family::System if key.starts_with(ACCOUNT) => outdated.account = true,
-                Family::Basins => outdated.account = true,
+                Family::System if key.starts_with(ACCOUNT) || key == VERSION => outdated.settings = true,
+                Family::Basins => outdated.settings = true,
                 _ => {}
             }
         }
@@ -123,6 +130,25 @@ impl Lookups {
         )
     }
 
+    /// Keeps only basins that exist.
+    pub fn basin(
+        &self,
+        name: &BasinName,
+        read: impl FnOnce() -> Result<Option<BasinRecord>, StoreError>,
+    ) -> Result<Option<BasinRecord>, StoreError> {
+        let keep = |kept: &mut Kept, basin: Option<BasinRecord>| {
+            if kept.basins.len() >= BASINS_MAX {
+                kept.basins.clear();
+            }
+            kept.basins.extend(basin.map(|it| (name.clone(), it)));
+        };
+        self.cached(|kept| kept.basins.get(name).cloned().map(Some), read, keep)
+    }
+
+    pub fn version(&self, read: impl FnOnce() -> Result<Version, StoreError>) -> Result<Version, StoreError> {
+        self.cached(|kept| kept.version, read, |kept, it| kept.version = Some(it))
+    }
+
     fn cached<T: Clone>(
         &self,
         get: impl FnOnce(&Kept) -> Option<T>,
@@ -146,7 +172,7 @@ impl Lookups {
 
     /// To be called after the commit was written.
     pub fn forget(&self, outdated: Outdated) {
-        if outdated.streams.is_empty() && !outdated.channels && !outdated.account {
+        if outdated.streams.is_empty() && !outdated.channels && !outdated.settings {
             return;
         }
         let mut kept = self.0.write();
@@ -154,8 +180,8 @@ impl Lookups {
         if outdated.channels {
             kept.channels = None;
         }
-        if outdated.account {
-            (kept.account, kept.owned_basins) = Default::default();
+        if outdated.settings {
+            (kept.account, kept.owned_basins, kept.basins, kept.version) = Default::default();
         }
         for stream in outdated.streams {
             kept.remove(stream);
@@ -196,6 +222,8 @@ impl Kept {
 
 #[cfg(test)]
 mod tests {
+    use millrace_metadata::version::VERSION_MAX;
+
     use super::*;
     use crate::testing::harness::{Model, basin_name, stream_name};
 
@@ -214,6 +242,23 @@ mod tests {
         assert_eq!(lookups.stream(&basin, &stream_name("s1")), None);
         let other = lookups.stream(&basin, &stream_name("s2"));
         assert_eq!(other.as_deref(), Some(&model.by_id(2)));
+    }
+
+    #[test]
+    fn a_basin_and_the_version_are_kept_until_their_rows_change() {
+        let (model, lookups) = (Model::with_active(&[]), Lookups::default());
+        let basin = model.view().basin(&basin_name()).unwrap().unwrap();
+        for (family, key) in [(Family::Basins, &b"any"[..]), (Family::System, VERSION)] {
+            lookups.basin(&basin.name, || Ok(Some(basin.clone()))).unwrap();
+            lookups.version(|| Ok(Version::FIRST)).unwrap();
+            lookups.forget(change_of(1));
+            assert!(lookups.basin(&basin.name, || Ok(None)).unwrap().is_some());
+            assert_eq!(lookups.version(|| Ok(VERSION_MAX)).unwrap(), Version::FIRST);
+            lookups.forget(Outdated::by(&Changes::from([((family, key.to_vec()), None)])));
+            assert_eq!(lookups.basin(&basin.name, || Ok(None)).unwrap(), None);
+            assert_eq!(lookups.version(|| Ok(VERSION_MAX)).unwrap(), VERSION_MAX);
+            lookups.forget(Outdated::by(&Changes::from([((family, key.to_vec()), None)])));
+        }
     }
 
     #[test]

@@ -195,6 +195,25 @@ impl Read for StateDb {
             .map_err(|error| StoreError::io("read state", error))
     }
 
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        let family = rocks::family(self.db(), family.name())?;
+        ROWS_READ.add(keys.len());
+        let mut order: Vec<usize> = (0..keys.len()).collect();
+        order.sort_unstable_by_key(|at| &keys[*at]);
+        let mut values = vec![None; keys.len()];
+        // In steps, because each value pins its block in the cache.
+        for step in order.chunks(64) {
+            let found = self
+                .db()
+                .batched_multi_get_cf(family, step.iter().map(|at| &keys[*at]), true);
+            for (at, value) in step.iter().zip(found) {
+                let value = value.map_err(|error| StoreError::io("read state", error))?;
+                values[*at] = value.map(|it| it.to_vec());
+            }
+        }
+        Ok(values)
+    }
+
     fn scan(
         &self,
         family: Family,
@@ -279,4 +298,27 @@ fn scan<'a>(
     let rows: Vec<Pair> = rows.collect::<Result<_, _>>()?;
     ROWS_READ.add(rows.len().max(1));
     Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_keys_read_as_they_do_singly_from_files_and_memory() {
+        let state = StateDb::in_memory().unwrap();
+        let keys: Vec<Vec<u8>> = (0..300u32).map(|n| vec![(n * 37 % 251) as u8]).collect();
+        for (step, is_put) in [(1, true), (3, false), (5, true)] {
+            state.flush().unwrap();
+            let change = |key: &Vec<u8>| {
+                let value = is_put.then(|| vec![key[0], step as u8]);
+                ((Family::Segments, key.clone()), value)
+            };
+            let changes = keys.iter().step_by(step).map(change).collect();
+            state.commit(changes).unwrap();
+        }
+        let singly = keys.iter().map(|key| state.get(Family::Segments, key).unwrap());
+        let singly: Vec<_> = singly.collect();
+        assert_eq!(state.get_many(Family::Segments, &keys).unwrap(), singly);
+    }
 }

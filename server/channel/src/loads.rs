@@ -53,7 +53,8 @@ impl Loads {
         for (stream, load) in streams {
             let load = load.look(passed);
             sum += load;
-            if load > 0 {
+            let lightest = heaviest.peek().filter(|_| heaviest.len() == HEAVIEST);
+            if load > 0 && lightest.is_none_or(|Reverse(it)| (load, stream) > *it) {
                 heaviest.push(Reverse((load, stream)));
             }
             if heaviest.len() > HEAVIEST {

@@ -581,11 +581,11 @@ impl ChannelTask {
         let has_moved = !open.frames.is_empty();
         let brought = Brought::of_metadata(std::mem::take(&mut open.frames), open.forgotten, now);
         let brought = brought.map_err(|error| unreadable(&error))?;
-        let log_index = self.meta.state().applied_index();
-        let log_index = log_index.map_err(|error| unreadable(&error))?;
+        let moved_at = has_moved.then(|| self.meta.state().applied_index());
+        let moved_at = moved_at.transpose().map_err(|error| unreadable(&error))?;
         let start = StreamletStart::of_metadata(&open);
         self.state.open(stream, start, brought.writers, now);
-        if has_moved {
+        if let Some(log_index) = moved_at {
             self.state.bring(stream, &brought.records, now);
             self.state.moved_in_at(stream, log_index);
         }

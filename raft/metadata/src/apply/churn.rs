@@ -6,13 +6,12 @@ use crate::command::{
     PURGED_SEGMENTS_MAX, PurgeStream, PurgeStreams, Response, StreamsMarked,
 };
 use crate::refused::Refused;
-use crate::state::table::{ReadTable, StreamNames, Streams};
+use crate::state::table::{ReadTable, Streams};
 use crate::state::txn::Txn;
 
 pub fn create_active(txn: &mut Txn<'_>, c: &CreateActiveStream, index: u64) -> Outcome<Response> {
     let basin = basin::find(txn, &c.create.basin)?.id;
-    let is_new = txn.row::<StreamNames>(&(basin, c.create.name.clone()))?.is_none();
-    let mut response = stream::create(txn, &c.create)?;
+    let (mut response, is_new) = stream::create_or_find(txn, &c.create)?;
     if !is_new {
         return Ok(response);
     }

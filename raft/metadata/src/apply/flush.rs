@@ -47,6 +47,7 @@ pub fn commit(txn: &mut Txn<'_>, c: &CommitFlush, index: u64) -> Outcome<Respons
         part: 0,
     };
     let mut objects = NewObjects::new(name, &c.objects)?;
+    txn.prefetch_rows::<Streams>(c.streams.iter().map(|it| &it.stream))?;
     for flushed in &c.streams {
         if let FlushedRecords::Run(run) = &flushed.records {
             objects.must_hold(run.part, &run.place)?;

@@ -120,14 +120,20 @@ pub fn follow(txn: &mut Txn<'_>) -> Result<(), StoreError> {
     let Some(progress) = txn.row::<IndexProgressTable>(&())? else {
         return Ok(());
     };
+    touched.retain(|id| progress.phase.covers(*id));
+    txn.prefetch_rows::<Summaries>(&touched)?;
     let mut edits = Edits::new(&*txn);
-    for id in touched.into_iter().filter(|id| progress.phase.covers(*id)) {
+    for id in touched {
         let old = txn.row::<Summaries>(&id)?;
         let stream = txn.row::<Streams>(&id)?.filter(|it| it.deletion.is_none());
         let new = match (&stream, &old) {
             (None, _) => None,
             (Some(stream), Some(old)) if old.trim <= stream.trim => {
                 Some(updated(txn, stream, old, noted.contains(&id))?)
+            }
+            // A new stream has no other rows to read.
+            (Some(stream), None) if stream.tail.seq_num == 0 && !noted.contains(&id) => {
+                Some(summary(txn, stream, 0, 0, None)?)
             }
             (Some(stream), _) => Some(summarize(&*txn, stream)?.0),
         };

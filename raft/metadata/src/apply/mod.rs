@@ -68,7 +68,7 @@ use crate::command::{Command, Response, TOKENS_PER_STEP};
 use crate::error::StoreError;
 use crate::record::{Applied, LogPosition, Members};
 use crate::refused::Refused;
-use crate::state::table::{AppliedTable, ReadTable};
+use crate::state::table::{AppliedTable, ReadTable, Streams};
 use crate::state::txn::Txn;
 
 /// Why a command was not applied.
@@ -171,7 +171,10 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ActivateStream(c) => placement::activate(txn, c, index),
         Command::DeactivateStream(c) => placement::deactivate(txn, c),
         Command::CreateActiveStream(c) => churn::create_active(txn, c, index),
-        Command::DeactivateStreams(c) => churn::each(txn, &c.streams, placement::deactivate),
+        Command::DeactivateStreams(c) => {
+            txn.prefetch_rows::<Streams>(c.streams.iter().map(|it| &it.stream))?;
+            churn::each(txn, &c.streams, placement::deactivate)
+        }
         Command::PurgeStreams(c) => churn::purge(txn, c, index),
         Command::ExpireRecords(c) => {
             churn::each(txn, &c.streams, |txn, one| segments::expire(txn, one, index))

@@ -21,6 +21,11 @@ use crate::state::txn::Txn;
 use crate::version::Feature;
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<Response> {
+    Ok(create_or_find(txn, c)?.0)
+}
+
+/// Also returns whether the name was free. The response to a repeated command does not show that.
+pub fn create_or_find(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<(Response, bool)> {
     must_be_valid(&c.config)?;
     let basin = basin::find(txn, &c.basin)?;
     let found = lookup(txn, &basin, &c.name)?;
@@ -33,17 +38,17 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<Response> {
         } else {
             Did::Noop
         };
-        return answer(outcome, stream.clone());
+        return Ok((answer(outcome, stream.clone())?, false));
     }
     if basin.deleted_at_ms.is_some() {
         return Err(Refused::BasinDeletionPending(c.basin.clone()).into());
     }
     match found {
-        None => new(txn, c, &basin),
+        None => Ok((new(txn, c, &basin)?, true)),
         Some(stream) if stream.deletion.is_some() => {
             Err(Refused::StreamDeletionPending(c.name.clone()).into())
         }
-        Some(stream) => existing(txn, c, &basin, stream),
+        Some(stream) => Ok((existing(txn, c, &basin, stream)?, false)),
     }
 }
 

@@ -36,6 +36,12 @@ pub fn record(txn: &mut Txn<'_>, c: &RecordUsage) -> Outcome<Response> {
         }
         txn.write::<Usage>(&key, &row);
     }
+    let holders = || c.stored.iter().map(|(holder, _)| holder);
+    txn.prefetch_rows::<StoredUsage>(holders())?;
+    txn.prefetch_rows::<Streams>(holders().filter_map(|holder| match holder {
+        Holder::Stream(stream) => Some(stream),
+        Holder::Basin(_) => None,
+    }))?;
     for (holder, bytes) in &c.stored {
         if let Holder::Stream(stream) = holder
             && txn.row::<Streams>(stream)?.is_none()

@@ -18,6 +18,16 @@ pub trait Read {
         end: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError>;
+
+    /// The value of each key.
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        keys.iter().map(|key| self.get(family, key)).collect()
+    }
+
+    /// Says that these keys will be read. It changes no result, but a database finds many keys faster together.
+    fn prefetch(&self, _: Family, _keys: Vec<Vec<u8>>) -> Result<(), StoreError> {
+        Ok(())
+    }
 }
 
 impl<R: Read + ?Sized> Read for &R {
@@ -33,5 +43,13 @@ impl<R: Read + ?Sized> Read for &R {
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
         (**self).scan(family, from, end, limit)
+    }
+
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        (**self).get_many(family, keys)
+    }
+
+    fn prefetch(&self, family: Family, keys: Vec<Vec<u8>>) -> Result<(), StoreError> {
+        (**self).prefetch(family, keys)
     }
 }

@@ -1,11 +1,11 @@
-//! Remembers the few rows that nearly every command reads, so that a batch gets each from the database once.
+//! Remembers the few rows that nearly every command reads, and prefetched ones, so that a batch gets each from the database once.
 
 use std::cell::RefCell;
 
 use crate::error::StoreError;
 use crate::state::keys::Family;
 use crate::state::kv::{Pair, Read};
-use crate::state::table::WatchPrefixLengths;
+use crate::state::table::{BasinBytes, StreamCounts, WatchPrefixLengths};
 use crate::state::txn::Changes;
 
 /// Reads from `base`, which must not change while this exists.
@@ -25,23 +25,39 @@ impl<'a> Memo<'a> {
 fn is_shared(family: Family, key: &[u8]) -> bool {
     match family {
         Family::Basins | Family::BasinIds | Family::Channels | Family::Epochs | Family::Nodes => true,
-        Family::System => !key.contains(&b'/') || key.starts_with(WatchPrefixLengths::PREFIX),
+        Family::System => {
+            let of_basins = [
+                WatchPrefixLengths::PREFIX,
+                StreamCounts::PREFIX,
+                BasinBytes::PREFIX,
+            ];
+            !key.contains(&b'/') || of_basins.iter().any(|prefix| key.starts_with(prefix))
+        }
         _ => false,
     }
 }
 
 impl Read for Memo<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        if !is_shared(family, key) {
-            return self.base.get(family, key);
-        }
         let place = (family, key.to_vec());
         if let Some(row) = self.rows.borrow().get(&place) {
             return Ok(row.clone());
         }
         let row = self.base.get(family, key)?;
-        self.rows.borrow_mut().insert(place, row.clone());
+        if is_shared(family, key) {
+            self.rows.borrow_mut().insert(place, row.clone());
+        }
         Ok(row)
+    }
+
+    fn prefetch(&self, family: Family, keys: Vec<Vec<u8>>) -> Result<(), StoreError> {
+        let mut rows = self.rows.borrow_mut();
+        let places = keys.into_iter().map(|key| (family, key));
+        let missing = places.filter(|place| !rows.contains_key(place));
+        let keys: Vec<_> = missing.map(|(_, key)| key).collect();
+        let values = self.base.get_many(family, &keys)?;
+        rows.extend(keys.into_iter().map(|key| (family, key)).zip(values));
+        Ok(())
     }
 
     fn scan(
@@ -74,6 +90,18 @@ mod tests {
         fn scan(&self, _: Family, _: &[u8], _: Option<&[u8]>, _: usize) -> Result<Vec<Pair>, StoreError> {
             unreachable!("the test does not scan")
         }
+    }
+
+    #[test]
+    fn prefetched_rows_are_read_once() {
+        let (base, keys) = (Counting::default(), ["b", "absent", "a"].map(Vec::from));
+        let memo = Memo::new(&base);
+        for _ in 0..2 {
+            memo.prefetch(Family::Streams, keys.to_vec()).unwrap();
+            let rows = Counting::default().get_many(Family::Streams, &keys).unwrap();
+            assert_eq!(memo.get_many(Family::Streams, &keys).unwrap(), rows);
+        }
+        assert_eq!(base.0.get(), keys.len());
     }
 
     #[test]

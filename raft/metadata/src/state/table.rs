@@ -47,6 +47,20 @@ pub trait ReadTable: Read {
         Ok(Some(row))
     }
 
+    /// See [`Read::prefetch`].
+    fn prefetch_rows<'k, T: Table<Key: 'k>>(
+        &self,
+        keys: impl IntoIterator<Item = &'k T::Key>,
+    ) -> Result<(), StoreError> {
+        let mut keys = keys.into_iter().peekable();
+        match (keys.next(), keys.peek()) {
+            (Some(first), Some(_)) => {
+                self.prefetch(T::FAMILY, [first].into_iter().chain(keys).map(T::key).collect())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The version of the cluster. `apply` goes by it where a later version does otherwise than an earlier one.
     fn version(&self) -> Result<Version, StoreError> {
         Ok(self.row::<VersionTable>(&())?.unwrap_or(Version::FIRST))

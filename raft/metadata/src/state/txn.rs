@@ -89,6 +89,13 @@ impl Read for Txn<'_> {
         }
         Ok(merged.into_iter().take(limit).collect())
     }
+
+    fn prefetch(&self, family: Family, keys: Vec<Vec<u8>>) -> Result<(), StoreError> {
+        let places = keys.into_iter().map(|key| (family, key));
+        let unchanged = places.filter(|place| !self.changes.contains_key(place));
+        self.base
+            .prefetch(family, unchanged.map(|(_, key)| key).collect())
+    }
 }
 
 #[cfg(test)]
