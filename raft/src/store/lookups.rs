@@ -26,8 +26,8 @@ use crate::store::footprint::within_memory;
 const STREAMS_MAX: usize = 16_384;
 /// Assumed for each of them where memory is limited.
 const STREAM_BYTES: usize = 512;
-/// Basins that are kept. One more empties the cache.
-const BASINS_MAX: usize = 1024;
+/// One basin is kept for so many streams. Beyond that, each new one replaces another.
+const STREAMS_PER_BASIN: usize = 16;
 
 #[derive(Default)]
 pub struct Lookups(RwLock<Kept>);
@@ -136,13 +136,21 @@ impl Lookups {
         name: &BasinName,
         read: impl FnOnce() -> Result<Option<BasinRecord>, StoreError>,
     ) -> Result<Option<BasinRecord>, StoreError> {
-        let keep = |kept: &mut Kept, basin: Option<BasinRecord>| {
-            if kept.basins.len() >= BASINS_MAX {
-                kept.basins.clear();
+        let commits = {
+            let kept = self.0.read();
+            if let Some(basin) = kept.basins.get(name) {
+                return Ok(Some(basin.clone()));
             }
-            kept.basins.extend(basin.map(|it| (name.clone(), it)));
+            kept.commits
         };
-        self.cached(|kept| kept.basins.get(name).cloned().map(Some), read, keep)
+        let found = read()?;
+        if let Some(basin) = &found {
+            let mut kept = self.0.write();
+            if kept.commits == commits {
+                kept.add_basin(basin);
+            }
+        }
+        Ok(found)
     }
 
     pub fn version(&self, read: impl FnOnce() -> Result<Version, StoreError>) -> Result<Version, StoreError> {
@@ -189,9 +197,21 @@ impl Lookups {
     }
 }
 
+fn streams_max() -> usize {
+    within_memory(STREAMS_MAX * STREAM_BYTES) / STREAM_BYTES
+}
+
 impl Kept {
+    fn add_basin(&mut self, basin: &BasinRecord) {
+        if self.basins.len() >= streams_max() / STREAMS_PER_BASIN {
+            let arbitrary = self.basins.keys().next().cloned();
+            arbitrary.and_then(|name| self.basins.remove(&name));
+        }
+        self.basins.insert(basin.name.clone(), basin.clone());
+    }
+
     fn add(&mut self, basin: &BasinName, stream: &Arc<StreamRecord>) {
-        if self.by_id.len() >= within_memory(STREAMS_MAX * STREAM_BYTES) / STREAM_BYTES {
+        if self.by_id.len() >= streams_max() {
             // The first byte of an ID is random, so the neighbor is an arbitrary stream.
             let next = self.by_id.range(stream.id..).next();
             let neighbor = next.or_else(|| self.by_id.first_key_value()).map(|(id, _)| *id);
@@ -270,6 +290,18 @@ mod tests {
         };
         assert!(lookups.read_stream(&basin, overtaken).unwrap().is_some());
         assert_eq!(lookups.stream(&basin, &stream_name("s1")), None);
+    }
+
+    #[test]
+    fn the_number_of_basins_is_bounded_and_unknown_names_replace_none() {
+        let (model, lookups) = (Model::with_active(&[]), Lookups::default());
+        let mut basin = model.view().basin(&basin_name()).unwrap().unwrap();
+        for number in 0..2000 {
+            basin.name = format!("basin-{number:04}").parse().unwrap();
+            lookups.basin(&basin.name, || Ok(Some(basin.clone()))).unwrap();
+            lookups.basin(&basin_name(), || Ok(None)).unwrap();
+        }
+        assert_eq!(lookups.0.read().basins.len(), STREAMS_MAX / STREAMS_PER_BASIN);
     }
 
     #[test]

@@ -27,6 +27,14 @@ pub trait Part {
     fn bytes(&self) -> u64;
 }
 
+/// Why a part is fetched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Its reader takes it next.
+    Due,
+    Ahead,
+}
+
 /// How much may be under way for one reader, by the weight of the parts.
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
@@ -43,7 +51,7 @@ pub struct Window {
 /// The parts of one reader, in order.
 pub struct ReadAhead<P, T, E> {
     plan: Peekable<BoxStream<'static, Result<P, E>>>,
-    fetch: Box<dyn Fn(P) -> BoxFuture<'static, T> + Send>,
+    fetch: Box<dyn Fn(P, Need) -> BoxFuture<'static, T> + Send>,
     under_way: FuturesOrdered<BoxFuture<'static, Fetched<T>>>,
     /// The weight of all that is under way.
     weight: u32,
@@ -66,7 +74,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
         plan: BoxStream<'static, Result<P, E>>,
         window: Window,
         room: Arc<Semaphore>,
-        fetch: impl Fn(P) -> BoxFuture<'static, T> + Send + 'static,
+        fetch: impl Fn(P, Need) -> BoxFuture<'static, T> + Send + 'static,
     ) -> Self {
         Self {
             plan: plan.peekable(),
@@ -157,7 +165,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
     fn start(&mut self, part: P, room: Option<OwnedSemaphorePermit>) {
         let weight = part.weight();
         self.weight += weight;
-        let fetch = (self.fetch)(part);
+        let fetch = (self.fetch)(part, if room.is_some() { Need::Ahead } else { Need::Due });
         let fetched = async move {
             Fetched {
                 part: fetch.await,
@@ -204,7 +212,7 @@ mod tests {
         let plan = (0..PARTS).map(|n| Ok(Numbered(n))).chain([Err("no more")]);
         let (taken, most) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let (before, seen) = (taken.clone(), most.clone());
-        let fetch = move |Numbered(n)| {
+        let fetch = move |Numbered(n), _| {
             // They begin in order, so all from the first that was not taken up to this one are under way.
             seen.fetch_max(n + 1 - before.load(Relaxed), Relaxed);
             let fetched = async move {

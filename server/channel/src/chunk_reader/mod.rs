@@ -220,7 +220,7 @@ impl ChunkReader {
             .map_ok(|pieces| stream::iter(pieces.into_iter().map(Ok::<_, ReadError>)))
             .try_flatten();
         let room = self.ahead.clone();
-        let fetch = move |piece| self.clone().fetch(piece).boxed();
+        let fetch = move |piece, _| self.clone().fetch(piece).boxed();
         let ahead = ReadAhead::new(pieces.boxed(), WINDOW, room, fetch);
         let fetched = stream::try_unfold(ahead, async |mut ahead| {
             let frames = ahead.next().await?.transpose()?;

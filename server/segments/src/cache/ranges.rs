@@ -4,7 +4,8 @@
 //!   for all readers, and shares the cache's memory with the pages.
 //! - Ranges are not shared within the availability zone. When several are missed in one page within a short time, as in an
 //!   export, that page is fetched instead, and through the zone. So is a page that has little else.
-//! - A copy can outlive its page, so nobody can tell the zone which page was bad. The reload avoids the page instead.
+//! - After a bad checksum, the range is fetched from the store for a while. The page that it was copied from may still be
+//!   bad on another node, and may have left this node's memory, so it cannot be reported there.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use millrace_api::segment::SegmentObjectId;
+use millrace_server_base::read_ahead::Need;
 use millrace_wal::{StoreError, joined};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -63,7 +65,9 @@ pub(super) struct Ranges {
     /// A range is here from before its download begins until it is in memory or has failed.
     flights: Mutex<HashMap<RangeKey, Arrival>>,
     slots: Arc<Semaphore>,
-    /// Of those, the ones that fetch pages. Without a bound, a few readers would fill the queue of page downloads.
+    /// Read-ahead takes one of these first. So a range that a reader waits for does not queue behind it.
+    ahead_slots: Semaphore,
+    /// Of all slots, the ones that fetch pages. Without a bound, a few readers would fill the queue of page downloads.
     page_slots: Semaphore,
     misses: Mutex<Misses>,
 }
@@ -75,6 +79,7 @@ impl Ranges {
             store,
             flights: Mutex::default(),
             slots: Arc::new(Semaphore::new(downloads_max * RANGES_PER_DOWNLOAD)),
+            ahead_slots: Semaphore::new(downloads_max * (RANGES_PER_DOWNLOAD - 1)),
             page_slots: Semaphore::new(downloads_max.div_ceil(2)),
             misses: Mutex::default(),
         }
@@ -88,9 +93,10 @@ impl PageCache {
         object: SegmentObjectId,
         object_len: u64,
         range: Range<u64>,
+        need: Need,
     ) -> Result<(Bytes, Origin), PageError> {
         let key = RangeKey { object, range };
-        with_retries(|| self.try_range(&key, object_len)).await
+        with_retries(|| self.try_range(&key, object_len, need)).await
     }
 
     /// Drops a range whose copy `seen` is not what was written, and the pages that have the same bytes.
@@ -126,8 +132,9 @@ impl PageCache {
         self: &Arc<Self>,
         key: &RangeKey,
         object_len: u64,
+        need: Need,
     ) -> Result<(Bytes, Origin), PageError> {
-        let mut slot = None;
+        let (mut slot, mut ahead_slot) = (None, None);
         loop {
             if let Some(bytes) = self.kept.get_range(key).await {
                 self.stats.hits.inc();
@@ -137,11 +144,14 @@ impl PageCache {
             if key.pages().all(|page| self.flights.has_or_expects(page))
                 && !self.ranges.misses.lock().is_suspect(key)
             {
-                drop(slot);
+                drop((slot, ahead_slot));
                 return self.copy_from_pages(key, object_len).await;
             }
             if let Some(arrival) = self.find_or_begin(key, object_len, slot.take()) {
                 return arrival.await;
+            }
+            if need == Need::Ahead && ahead_slot.is_none() {
+                ahead_slot = self.ranges.ahead_slots.acquire().await.ok();
             }
             // Before the download has a task of its own, so that a reader that leaves does not stay in the queue.
             slot = self.ranges.slots.clone().acquire_owned().await.ok();

@@ -30,7 +30,7 @@ use millrace_api::read::{ReadLimits, Seek};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 use millrace_metadata::query::ManifestRecord;
 use millrace_raft::error::MetaError;
-use millrace_server_base::read_ahead::{ReadAhead, Window};
+use millrace_server_base::read_ahead::{Need, ReadAhead, Window};
 use millrace_server_base::traces::{FROM, KEY, Trace};
 use millrace_wal::joined;
 use millrace_wal::segment::{MANIFEST_LEN_MAX, Manifest};
@@ -189,7 +189,7 @@ impl SegmentReader {
     pub fn frames(self: Arc<Self>, range: SegmentRange) -> BoxStream<'static, Result<Vec<Frame>, ReadError>> {
         let plan = Plan::new(range.clone(), self.pages.clone());
         let (reader, room, trace) = (self.clone(), self.ahead.clone(), range.trace.clone());
-        let fetch = move |unit| reader.fetch(unit, trace.as_ref());
+        let fetch = move |unit, need| reader.fetch(unit, need, trace.as_ref());
         let walk = Walk {
             assembler: Assembler::new(range.clone()),
             reader: self,
@@ -217,7 +217,7 @@ impl SegmentReader {
     }
 
     /// The pages of the unit.
-    fn fetch(&self, unit: Unit, trace: Option<&Trace>) -> BoxFuture<'static, Fetched> {
+    fn fetch(&self, unit: Unit, need: Need, trace: Option<&Trace>) -> BoxFuture<'static, Fetched> {
         let (cache, segment, pages) = (self.pages.clone(), unit.segment.clone(), unit.pages());
         let (exact_range, span) = (unit.exact_range(), trace.map(|trace| trace.part("page")));
         // In a task of its own it goes on while the reader is busy.
@@ -225,7 +225,7 @@ impl SegmentReader {
             let (object, len) = (segment.object, segment.object_len);
             let (pages, origin) = match exact_range {
                 Some(range) => {
-                    let (bytes, origin) = cache.range(object, len, range).await?;
+                    let (bytes, origin) = cache.range(object, len, range, need).await?;
                     (vec![bytes], origin)
                 }
                 None => cache.pages_and_origin(object, len, pages).await?,

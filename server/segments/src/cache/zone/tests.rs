@@ -6,6 +6,7 @@ use axum::Router;
 use futures::future::join_all;
 use millrace_api::config::StorageClass;
 use millrace_server_base::metrics::Counter;
+use millrace_server_base::read_ahead::Need;
 use millrace_wal::fault::{Fault, Rule};
 use millrace_wal::{Payload, ZoneStore};
 use parking_lot::Mutex;
@@ -313,7 +314,13 @@ async fn a_bad_range_from_a_page_that_was_not_kept_is_reloaded_from_the_store() 
     let bad = Bytes::from(vec![0xff; cell.written(page).len()]);
     cell.cache(owner).kept.put(key, bad).await;
     let range = |len: u64| u64::from(page) * PAGE_BYTES..u64::from(page) * PAGE_BYTES + len;
-    let read = async |len| cache.range(object, OBJECT_LEN, range(len)).await.unwrap().0;
+    let read = async |len| {
+        cache
+            .range(object, OBJECT_LEN, range(len), Need::Due)
+            .await
+            .unwrap()
+            .0
+    };
     for len in 1..4 {
         read(len).await;
     }

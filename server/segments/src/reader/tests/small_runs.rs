@@ -93,9 +93,10 @@ async fn many_misses_in_one_page_fetch_it_unless_they_are_far_apart() {
             .await;
         let whole = whole.unwrap().unwrap();
         for start in (0..50).map(|n| n * 1001) {
-            let found = segments
-                .cache
-                .range(object, object_len, start as u64..start as u64 + 1000);
+            let found =
+                segments
+                    .cache
+                    .range(object, object_len, start as u64..start as u64 + 1000, Need::Due);
             assert_eq!(found.await.unwrap().0, whole[start..start + 1000]);
             sleep(Duration::from_secs(pause)).await;
         }
@@ -115,7 +116,7 @@ async fn a_bad_copy_in_memory_is_replaced_whether_it_is_a_range_or_a_page() {
             segments.cache.pages(object, len, 0..2).await.unwrap();
         } else {
             let range = place.offset..place.index_offset();
-            segments.cache.range(object, len, range).await.unwrap();
+            segments.cache.range(object, len, range, Need::Due).await.unwrap();
         }
         segments.store.flip(object, MIB + 500).await;
         for _ in 0..2 {
@@ -148,10 +149,29 @@ async fn runs_that_fill_their_objects_leave_page_downloads_to_other_readers() {
     }
     let (least, most) = (LATENCY, LATENCY);
     segments.store.faults.add(Rule::new(Fault::Delay { least, most }));
-    let range = |it: &SegmentRef| segments.cache.range(it.object, it.object_len, 0..50);
+    let range = |it: &SegmentRef| segments.cache.range(it.object, it.object_len, 0..50, Need::Due);
     timeout(LATENCY / 10, join_all(small.iter().map(range)))
         .await
         .unwrap_err();
     let page = segments.cache.pages(large.object, large.object_len, 0..1);
     timeout(LATENCY * 3 / 2, page).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_that_a_reader_waits_for_does_not_queue_behind_read_ahead() {
+    let mut segments = conversation(30, 0).await;
+    let options = PageCacheOptions {
+        downloads_max: 1,
+        ..PageCacheOptions::default()
+    };
+    let cache = PageCache::new(segments.store.clone(), &options);
+    segments.reader = Arc::new(SegmentReader::new(cache, 64 * MIB));
+    let last = segments.range(Seek::SeqNum(segments.end() - 1), 0, segments.end());
+    let neighbor = async {
+        sleep(LATENCY / 2).await;
+        timeout(2 * LATENCY, segments.read(last)).await
+    };
+    let (all, one) = tokio::join!(segments.read_all(), neighbor);
+    segments.assert_all(&all.unwrap());
+    segments.assert_right(&one.unwrap().unwrap());
 }
