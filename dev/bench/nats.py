@@ -64,11 +64,16 @@ class Nats(Server):
                 settings = {"name": f"S{stream}", "subjects": [f"records.{stream}"], "storage": "file"}
                 more = {"retention": "limits", "num_replicas": self.nodes, "allow_atomic": self.sends_batches}
                 asked = json.dumps(settings | more).encode()
-                server.write(publish(b"$JS.API.STREAM.CREATE.S%d" % stream, b"made", asked))
-                server.flush()
-                while (line := server.readline()) and not line.startswith(b"MSG "):
-                    pass
-                if b'"did_create":true' not in (answer := server.readline()):
+                for _ in range(100):
+                    server.write(publish(b"$JS.API.STREAM.CREATE.S%d" % stream, b"made", asked))
+                    server.flush()
+                    while (line := server.readline()) and not line.startswith(b"MSG "):
+                        pass
+                    # A new cluster has a leader before that has heard from all its peers.
+                    if b"no suitable peers" not in (answer := server.readline()):
+                        break
+                    time.sleep(0.1)
+                if b'"did_create":true' not in answer:
                     raise RuntimeError(f"no stream was made: {answer!r}")
         time.sleep(self.routing_seconds)
 
