@@ -8,12 +8,14 @@
 //!   nobody waits for that room: a reader that stands still holds up nobody.
 //! - A failure to find the next part is kept until everything before it was taken.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesOrdered, Peekable, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 /// Fetches of one reader at a time, however light they are.
 const PARTS_MAX: usize = 64;
@@ -27,12 +29,19 @@ pub trait Part {
     fn bytes(&self) -> u64;
 }
 
-/// Why a part is fetched.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
-    /// Its reader takes it next.
-    Due,
-    Ahead,
+/// Tells a fetch when its reader begins to wait for it.
+#[derive(Debug, Clone)]
+pub struct Need(Option<CancellationToken>);
+
+impl Need {
+    /// The reader is already waiting.
+    pub const DUE: Self = Self(None);
+
+    pub async fn until_due(&self) {
+        if let Some(ahead) = &self.0 {
+            ahead.cancelled().await;
+        }
+    }
 }
 
 /// How much may be under way for one reader, by the weight of the parts.
@@ -53,6 +62,8 @@ pub struct ReadAhead<P, T, E> {
     plan: Peekable<BoxStream<'static, Result<P, E>>>,
     fetch: Box<dyn Fn(P, Need) -> BoxFuture<'static, T> + Send>,
     under_way: FuturesOrdered<BoxFuture<'static, Fetched<T>>>,
+    /// One for each part under way, in the same order.
+    needs: VecDeque<Need>,
     /// The weight of all that is under way.
     weight: u32,
     window: Window,
@@ -80,6 +91,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
             plan: plan.peekable(),
             fetch: Box::new(fetch),
             under_way: FuturesOrdered::new(),
+            needs: VecDeque::new(),
             weight: 0,
             window,
             grown: 0,
@@ -91,6 +103,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
     pub fn go_on_with(&mut self, plan: BoxStream<'static, Result<P, E>>) {
         self.plan = plan.peekable();
         self.under_way = FuturesOrdered::new();
+        self.needs.clear();
         self.weight = 0;
     }
 
@@ -118,6 +131,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
             }
         };
         Ok(fetched.map(|fetched| {
+            self.needs.pop_front();
             self.weight -= fetched.weight;
             fetched.part
         }))
@@ -125,6 +139,9 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
 
     /// Waits for the part that is due. While it is on its way, looks for those behind it.
     async fn wait(&mut self) -> Option<Fetched<T>> {
+        if let Some(Need(Some(ahead))) = self.needs.front() {
+            ahead.cancel();
+        }
         let ahead = self.window.waiting.max(self.grown);
         loop {
             while self.start_ahead(ahead) {}
@@ -165,7 +182,9 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
     fn start(&mut self, part: P, room: Option<OwnedSemaphorePermit>) {
         let weight = part.weight();
         self.weight += weight;
-        let fetch = (self.fetch)(part, if room.is_some() { Need::Ahead } else { Need::Due });
+        let need = Need(room.is_some().then(CancellationToken::new));
+        self.needs.push_back(need.clone());
+        let fetch = (self.fetch)(part, need);
         let fetched = async move {
             Fetched {
                 part: fetch.await,

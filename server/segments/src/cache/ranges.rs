@@ -65,7 +65,7 @@ pub(super) struct Ranges {
     /// A range is here from before its download begins until it is in memory or has failed.
     flights: Mutex<HashMap<RangeKey, Arrival>>,
     slots: Arc<Semaphore>,
-    /// Read-ahead takes one of these first. So a range that a reader waits for does not queue behind it.
+    /// Read-ahead takes one of these first, and leaves this queue when its reader begins to wait for it.
     ahead_slots: Semaphore,
     /// Of all slots, the ones that fetch pages. Without a bound, a few readers would fill the queue of page downloads.
     page_slots: Semaphore,
@@ -96,7 +96,7 @@ impl PageCache {
         need: Need,
     ) -> Result<(Bytes, Origin), PageError> {
         let key = RangeKey { object, range };
-        with_retries(|| self.try_range(&key, object_len, need)).await
+        with_retries(|| self.try_range(&key, object_len, &need)).await
     }
 
     /// Drops a range whose copy `seen` is not what was written, and the pages that have the same bytes.
@@ -132,7 +132,7 @@ impl PageCache {
         self: &Arc<Self>,
         key: &RangeKey,
         object_len: u64,
-        need: Need,
+        need: &Need,
     ) -> Result<(Bytes, Origin), PageError> {
         let (mut slot, mut ahead_slot) = (None, None);
         loop {
@@ -150,8 +150,12 @@ impl PageCache {
             if let Some(arrival) = self.find_or_begin(key, object_len, slot.take()) {
                 return arrival.await;
             }
-            if need == Need::Ahead && ahead_slot.is_none() {
-                ahead_slot = self.ranges.ahead_slots.acquire().await.ok();
+            if ahead_slot.is_none() {
+                ahead_slot = tokio::select! {
+                    biased;
+                    () = need.until_due() => None,
+                    permit = self.ranges.ahead_slots.acquire() => permit.ok(),
+                };
             }
             // Before the download has a task of its own, so that a reader that leaves does not stay in the queue.
             slot = self.ranges.slots.clone().acquire_owned().await.ok();

@@ -316,7 +316,7 @@ async fn a_bad_range_from_a_page_that_was_not_kept_is_reloaded_from_the_store() 
     let range = |len: u64| u64::from(page) * PAGE_BYTES..u64::from(page) * PAGE_BYTES + len;
     let read = async |len| {
         cache
-            .range(object, OBJECT_LEN, range(len), Need::Due)
+            .range(object, OBJECT_LEN, range(len), Need::DUE)
             .await
             .unwrap()
             .0

@@ -96,7 +96,7 @@ async fn many_misses_in_one_page_fetch_it_unless_they_are_far_apart() {
             let found =
                 segments
                     .cache
-                    .range(object, object_len, start as u64..start as u64 + 1000, Need::Due);
+                    .range(object, object_len, start as u64..start as u64 + 1000, Need::DUE);
             assert_eq!(found.await.unwrap().0, whole[start..start + 1000]);
             sleep(Duration::from_secs(pause)).await;
         }
@@ -116,7 +116,7 @@ async fn a_bad_copy_in_memory_is_replaced_whether_it_is_a_range_or_a_page() {
             segments.cache.pages(object, len, 0..2).await.unwrap();
         } else {
             let range = place.offset..place.index_offset();
-            segments.cache.range(object, len, range, Need::Due).await.unwrap();
+            segments.cache.range(object, len, range, Need::DUE).await.unwrap();
         }
         segments.store.flip(object, MIB + 500).await;
         for _ in 0..2 {
@@ -149,7 +149,7 @@ async fn runs_that_fill_their_objects_leave_page_downloads_to_other_readers() {
     }
     let (least, most) = (LATENCY, LATENCY);
     segments.store.faults.add(Rule::new(Fault::Delay { least, most }));
-    let range = |it: &SegmentRef| segments.cache.range(it.object, it.object_len, 0..50, Need::Due);
+    let range = |it: &SegmentRef| segments.cache.range(it.object, it.object_len, 0..50, Need::DUE);
     timeout(LATENCY / 10, join_all(small.iter().map(range)))
         .await
         .unwrap_err();
@@ -166,10 +166,11 @@ async fn a_range_that_a_reader_waits_for_does_not_queue_behind_read_ahead() {
     };
     let cache = PageCache::new(segments.store.clone(), &options);
     segments.reader = Arc::new(SegmentReader::new(cache, 64 * MIB));
-    let last = segments.range(Seek::SeqNum(segments.end() - 1), 0, segments.end());
+    // Three turns, of which two start as read-ahead.
+    let last = segments.range(Seek::SeqNum(segments.end() / 30 * 27), 0, segments.end());
     let neighbor = async {
         sleep(LATENCY / 2).await;
-        timeout(2 * LATENCY, segments.read(last)).await
+        timeout(5 * LATENCY, segments.read(last)).await
     };
     let (all, one) = tokio::join!(segments.read_all(), neighbor);
     segments.assert_all(&all.unwrap());
