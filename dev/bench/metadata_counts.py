@@ -14,9 +14,9 @@ from servers import Instance, running
 COUNTERS = {"entries": ENTRIES, "rows read": "raft_rows_read_total", "rows written": "raft_rows_written_total"}
 # Per stream, by its ending. About a tenth above the measured counts; a fifth for reads, which depend on batching.
 LIFE_LIMITS: dict[str, dict[str, float]] = {
-    "retention": {"entries": 1.15, "rows read": 90, "rows written": 36},
-    "ttl": {"entries": 1.15, "rows read": 61, "rows written": 27},
-    "basin": {"entries": 1.15, "rows read": 58, "rows written": 27},
+    "retention": {"entries": 1.15, "rows read": 71, "rows written": 36},
+    "ttl": {"entries": 1.15, "rows read": 47, "rows written": 27},
+    "basin": {"entries": 1.15, "rows read": 43, "rows written": 27},
 }
 # Per dormant stream. Any scan of the streams or their segments adds at least 1.
 RESTART_LIMITS: dict[str, float] = {"rows read": 0.5}
