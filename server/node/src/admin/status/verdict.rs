@@ -165,7 +165,10 @@ fn leaderless(status: &ClusterStatus) -> String {
     };
     // A node that still serves under its leader shows that the majority may only be unreachable from here.
     let is_led = best.serving && best.remark.is_empty();
-    if let Some(leader) = best.leader.filter(|_| is_led || answering >= quorum) {
+    if let Some(leader) = best
+        .leader
+        .filter(|leader| !status.has_answered(*leader) && (is_led || answering >= quorum))
+    {
         let why = status.node(leader).map_or("no response", why_silent);
         return format!(
             "node {} reports that node {leader} is the leader, but it is unreachable from here: {why}; \
@@ -378,6 +381,20 @@ mod tests {
             "{text}"
         );
         assert!(!text.contains("recover"), "it still has a lease: {text}");
+        let unconfirmed = pb::DescribeResponse {
+            node: 1,
+            remark: "no quorum".into(),
+            ..led_by_the_dead.clone()
+        };
+        let both = status(vec![
+            ("other:9080", unconfirmed),
+            ("host-3:9080", led_by_the_dead.clone()),
+        ]);
+        assert!(
+            both.verdict().to_string().contains("node 1: no quorum"),
+            "{}",
+            both.verdict()
+        );
         for (serving, remark) in [(true, "no leader grants it a lease"), (false, "")] {
             let survivor = pb::DescribeResponse {
                 serving,
