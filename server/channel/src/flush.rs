@@ -162,6 +162,8 @@ pub struct Unflushed {
     logged: u64,
     /// The next flush does not wait for its time or size, and is an ordinary one.
     at_once: bool,
+    /// Chunks may hold records of no open stream. Only a flush gets them deleted.
+    has_garbage: bool,
     /// Since when there is something for an ordinary flush.
     since: Option<Instant>,
     /// Own flushes that went before the flush that is due.
@@ -216,6 +218,7 @@ impl Unflushed {
             bytes: start.bytes,
             logged: start.bytes,
             at_once: start.at_once || is_large,
+            has_garbage: chunks > 0,
             since: None,
             own_ahead: 0,
             streams: streams.into_iter().map(|stream| (stream, 0)).collect(),
@@ -239,6 +242,11 @@ impl Unflushed {
         self.frames_bytes += bytes + size_of::<Frame>() as u64;
         self.frames.push(frame.clone());
         *self.streams.entry(frame.header.stream).or_default() += bytes;
+    }
+
+    /// A frame is durable whose stream has left.
+    pub fn push_garbage(&mut self) {
+        self.has_garbage = true;
     }
 
     /// All frames of the chunks before `end` were pushed. Drops them if they take too much memory.
@@ -318,7 +326,7 @@ impl Unflushed {
     }
 
     fn due_at(&mut self, log: &ChunkLog, now: Instant) -> Option<Instant> {
-        if self.streams.is_empty() && !log.spans_epochs() {
+        if self.streams.is_empty() && !self.has_garbage && !log.spans_epochs() {
             return None;
         }
         let since = *self.since.get_or_insert(now);
@@ -400,6 +408,7 @@ impl Unflushed {
         self.under_way = Some(UnderWay::of(&plan, bytes, newest));
         (self.bytes, self.logged, self.frames_bytes, self.left) = (0, 0, 0, 0);
         (self.since, self.at_once, self.own_ahead) = (None, false, 0);
+        self.has_garbage = false;
         self.buffered_from = through;
         plan
     }

@@ -498,6 +498,7 @@ impl ChannelState {
             // The stream may have left, and come back under another id.
             let is_here = |it: &&mut Box<Streamlet>| it.id == frame.header.streamlet;
             let Some(streamlet) = self.streams.get_mut(&stream).filter(is_here) else {
+                self.unflushed.push_garbage();
                 continue;
             };
             let first = StreamPosition::new(frame.header.first_seq, frame.header.first_timestamp);

@@ -437,3 +437,18 @@ fn a_crowded_channel_flushes_idle_streams_early() {
         assert!(!channel.state.is_flush_due(now), "the first flush had taken it");
     }
 }
+
+#[test]
+fn adopted_chunks_are_flushed_although_their_streams_are_gone() {
+    let mut log = ChunkLog::new(ChannelId(1), [], at(0).epoch);
+    log.advance(ChunkSeq(1));
+    let start = FlushStart {
+        checkpoint: at(0),
+        seq: FlushSeq(0),
+        log_index: 0,
+        bytes: 0,
+        at_once: false,
+    };
+    let mut unflushed = Unflushed::new(start, &log, Vec::new(), FlushLimits::default());
+    assert!(unflushed.deadline(&log, Instant::now()).is_some());
+}
