@@ -26,6 +26,15 @@ impl ChannelRecord {
         (epoch, slot) < (self.checkpoint.epoch, self.checkpoint.slot)
     }
 
+    /// Whether the epoch has ended and left nothing to replay. On an idle channel, the checkpoint can stay in such an
+    /// epoch for ever.
+    pub fn is_drained(&self, epoch: Epoch) -> bool {
+        let state = self.epochs.iter().find(|(it, _)| *it == epoch);
+        let seal = state.and_then(|(_, state)| state.seal);
+        epoch < self.checkpoint.epoch
+            || seal.is_some_and(|seal| seal.adopted == 0 && seal.end.0 <= self.first_slot(epoch))
+    }
+
     /// For each epoch, the unflushed slots that must hold a chunk: up to its recorded end, or else the adopted ones. An
     /// epoch without a recorded end may have more chunks, and its range may end before it starts.
     pub fn expected_chunks(&self) -> impl Iterator<Item = (Epoch, &EpochState, Range<u64>)> {

@@ -48,7 +48,7 @@ pub enum Unknown {
 /// What the key alone proves.
 pub enum ByKey {
     Said(Option<Remark>),
-    /// A chunk of an earlier epoch: an orphan unless its header says that it is a seal.
+    /// A chunk of an epoch that no replay reads: an orphan unless its header says that it is a seal.
     UnlessSeal(ChunkId),
     /// A segment object: an orphan unless a manifest names it.
     UnlessPacked(SegmentObjectId, Orphan),
@@ -106,7 +106,7 @@ impl<'a> Judge<'a> {
             ByKey::Said(Some(Remark::Unknown(Unknown::EpochAhead)))
         } else if channel.phase.is_retired() && planted(Bug::RetiredSealsSwept) {
             ByKey::Said(Some(Remark::Orphan(Orphan::Flushed)))
-        } else if id.epoch < channel.checkpoint.epoch {
+        } else if channel.is_drained(id.epoch) {
             ByKey::UnlessSeal(id)
         } else if channel.is_flushed(id.epoch, id.slot) {
             // Slots below the checkpoint are in the history, which has no seals.

@@ -377,3 +377,17 @@ async fn a_sweep_removes_nothing_without_a_claim() {
     assert!(matches!(swept, Err(SweepError::Claim(_))), "{swept:?}");
     assert_eq!(kinds.fixture.keys().await, before);
 }
+
+#[tokio::test]
+async fn a_chunk_beyond_the_end_of_a_flushed_epoch_is_an_orphan_on_an_idle_channel() {
+    for (end, adopted, is_orphan) in [(2, 0, true), (3, 0, false), (2, 1, false)] {
+        let fixture = Fixture::new().await;
+        fixture.flush(1, 2).await;
+        fixture.next_epoch_adopting(end, adopted).await;
+        let keys = vec![fixture.seal(1, end).await, fixture.chunk(1, 4).await];
+        let kept = needed(&fixture.cell, Area::Wal { zone: 0 }, keys.clone())
+            .await
+            .unwrap();
+        assert_eq!(kept, keys[..if is_orphan { 1 } else { 2 }]);
+    }
+}
