@@ -105,6 +105,11 @@ impl ZoneStore for Guard {
         self.pass(answer)
     }
 
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        self.store()?.erase_deleted().await?;
+        self.pass(())
+    }
+
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.store()?.delete(key).await
     }

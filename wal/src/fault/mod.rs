@@ -304,6 +304,10 @@ impl<S: ZoneStore + ?Sized> ZoneStore for FaultStore<S> {
         .await
     }
 
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        self.inner.erase_deleted().await
+    }
+
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         let dead = key.clone();
         self.run(Op::Delete, key, |inner, plan, _| async move {

@@ -310,6 +310,13 @@ impl ZoneStore for LoggedStore {
         Ok(keys)
     }
 
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        if let Some(log) = self.log()? {
+            log.erase_deleted().await?;
+        }
+        self.files.erase_deleted().await
+    }
+
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         if !key.starts_with(self.logged) {
             return self.files.delete(key).await;

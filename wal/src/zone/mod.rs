@@ -211,6 +211,12 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
     /// Deletes an object; `Ok` also if there was none. A power loss may undo it.
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError>;
 
+    /// Returns when no file of the store still has the bytes of an object that was deleted before the call, or of an
+    /// abandoned write. Only stores on local disks have something to do. The caller limits the time.
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Other processes use the store from now on, too: what this one has kept apart is moved to where they look. Nothing
     /// else may be under way meanwhile. May be repeated after an error.
     async fn share(&self) -> Result<(), StoreError> {

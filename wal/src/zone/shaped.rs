@@ -163,6 +163,10 @@ impl ZoneStore for ShapedStore {
         self.inner.list(prefix, after, limit).await
     }
 
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        self.inner.erase_deleted().await
+    }
+
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.answer_after(self.shape.get, 0).await;
         self.inner.delete(key).await

@@ -168,6 +168,11 @@ impl ZoneStore for ZoneDisk {
         Ok(keys)
     }
 
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        let (chunks, segments) = tokio::join!(self.chunks.erase_deleted(), self.segments.erase_deleted());
+        chunks.and(segments)
+    }
+
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         self.log(key).delete(key).await?;
         if &**key == MARKER_KEY {

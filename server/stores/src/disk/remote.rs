@@ -27,6 +27,7 @@ const CREATE: &str = "http://millrace.zone/millrace.zone.v1.Zone/Create";
 const GET: &str = "http://millrace.zone/millrace.zone.v1.Zone/Get";
 const LIST: &str = "http://millrace.zone/millrace.zone.v1.Zone/List";
 const DELETE: &str = "http://millrace.zone/millrace.zone.v1.Zone/Delete";
+const ERASE_DELETED: &str = "http://millrace.zone/millrace.zone.v1.Zone/EraseDeleted";
 
 /// Time for one page of keys, which the other node has in memory.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -260,6 +261,14 @@ impl ZoneStore for RemoteDisk {
         }
         keys.truncate(limit);
         Ok(keys)
+    }
+
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        let request = pb::EraseDeletedRequest {
+            zone_gen: self.zone_gen(),
+        };
+        let answers = call(self.channel(Kind::Others)?, ERASE_DELETED, vec![framed(&request)]).await?;
+        only::<pb::DeleteResponse>(answers).await.map(drop)
     }
 
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {

@@ -106,6 +106,7 @@ impl ZoneService {
             .route("/millrace.zone.v1.Zone/Get", any(get))
             .route("/millrace.zone.v1.Zone/List", any(list))
             .route("/millrace.zone.v1.Zone/Delete", any(delete))
+            .route("/millrace.zone.v1.Zone/EraseDeleted", any(erase_deleted))
             .route("/millrace.zone.v1.Zone/Write", any(write))
             .with_state(self)
     }
@@ -284,5 +285,12 @@ async fn delete(State(service): State<ZoneService>, request: Request) -> Result<
     let disk = service.disk(&request.zone_gen)?;
     let key = DeadKey::new(&request.key, Proof::Forwarded).map_err(status)?;
     disk.store.delete(&key).await.map_err(status)?;
+    Ok(reply::message(&pb::DeleteResponse {}))
+}
+
+async fn erase_deleted(State(service): State<ZoneService>, request: Request) -> Result<Response, Refusal> {
+    let request: pb::EraseDeletedRequest = Incoming::new(request, REQUEST_LEN_MAX)?.only().await?;
+    let disk = service.disk(&request.zone_gen)?;
+    disk.store.erase_deleted().await.map_err(status)?;
     Ok(reply::message(&pb::DeleteResponse {}))
 }

@@ -184,6 +184,20 @@ impl Index {
         self.files.iter().filter_map(due).min()
     }
 
+    /// Makes every erasure due. Returns the files that may hold the bytes of a deleted object.
+    pub(super) fn erase_now(&mut self) -> Vec<u64> {
+        let mut files: Vec<u64> = self.moving.keys().copied().collect();
+        for (file, state) in self
+            .files
+            .iter_mut()
+            .filter(|(_, state)| state.erase_at.is_some())
+        {
+            state.erase_at = Some(Instant::now());
+            files.push(*file);
+        }
+        files
+    }
+
     /// Whether the file has copies of records that another file still has, too.
     fn received(&self, file: u64) -> bool {
         self.moving.values().any(|receivers| receivers.contains(&file))

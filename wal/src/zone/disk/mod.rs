@@ -38,6 +38,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -62,6 +63,8 @@ pub const DISK_OBJECT_BYTES_MAX: u64 = 256 << 20;
 const CHECKED_INLINE_BYTES_MAX: u64 = 256 << 10;
 /// Keys that are taken from the index at a time.
 const LIST_PAGE: usize = if cfg!(test) { 4 } else { 1024 };
+
+const ERASURE_POLL: Duration = Duration::from_millis(50);
 
 /// Bounds of a disk store.
 #[derive(Debug, Clone)]
@@ -381,6 +384,30 @@ impl ZoneStore for DiskStore {
             }
         }
         Ok(keys)
+    }
+
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        let shared = self.writable()?;
+        let mut files = shared.index().erase_now();
+        shared.wake_reclaim();
+        shared.reclaim_inline();
+        loop {
+            shared.check()?;
+            files.retain(|file| shared.index().files.contains_key(file));
+            if files.is_empty() {
+                return Ok(());
+            }
+            if let Some(file) = files
+                .iter()
+                .find(|file| shared.index().damaged.contains_key(file))
+            {
+                return Err(StoreError::Corrupt(format!(
+                    "{} is damaged, so the deleted data in it is kept; run `millrace storage verify`",
+                    shared.directory.log_path(*file).display()
+                )));
+            }
+            tokio::time::sleep(ERASURE_POLL).await;
+        }
     }
 
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {

@@ -205,6 +205,18 @@ impl ZoneStore for LocalStore {
         .await
     }
 
+    async fn erase_deleted(&self) -> Result<(), StoreError> {
+        let remove = |inner: &Inner, _: &str| match inner.temp.remove_left() {
+            Ok(None) => Ok(()),
+            Ok(Some(file)) => Err(StoreError::Retry(format!(
+                "the unfinished file {} is kept for a day; delete it if its writer has crashed",
+                inner.root.join(file).display()
+            ))),
+            Err(error) => Err(explain(&inner.root.display(), error.into())),
+        };
+        self.run("", remove).await
+    }
+
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {
         check_key(key)?;
         self.run(key, |inner, key| inner.delete(key)).await

@@ -13,6 +13,8 @@ use rustix::io::Errno;
 const TEMP_DIR: &str = ".tmp";
 /// Longer than anybody takes from the last write of an object to its link.
 const LEFT_AFTER_SECS: i64 = 24 * 3600;
+/// A file that was not written for so long is probably abandoned.
+const IDLE_AFTER_SECS: i64 = 30;
 
 const MODE: Mode = Mode::from_raw_mode(0o644);
 
@@ -46,13 +48,14 @@ impl TempFiles {
         Ok(files)
     }
 
-    fn remove_left(&self) -> rustix::io::Result<()> {
+    /// Returns the relative path of a file that is idle, but too young to be removed.
+    pub(super) fn remove_left(&self) -> rustix::io::Result<Option<String>> {
         // Made to see the time by the clock that the others have theirs from: that of the file system.
         let Ok(new) = self.create_named() else {
             // A full disk, for example. They go another time.
-            return Ok(());
+            return Ok(None);
         };
-        let now = fstat(&new.file)?.st_mtime;
+        let (now, mut idle) = (fstat(&new.file)?.st_mtime, None);
         for entry in Dir::read_from(&self.dir)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -60,18 +63,20 @@ impl TempFiles {
                 continue;
             }
             let removed = statat(&self.dir, name, AtFlags::SYMLINK_NOFOLLOW).and_then(|found| {
-                if now.saturating_sub(found.st_mtime) > LEFT_AFTER_SECS {
-                    unlinkat(&self.dir, name, AtFlags::empty())
-                } else {
-                    Ok(())
+                let age = now.saturating_sub(found.st_mtime);
+                if age > LEFT_AFTER_SECS {
+                    unlinkat(&self.dir, name, AtFlags::empty())?;
+                } else if age > IDLE_AFTER_SECS && found.st_size > 0 {
+                    idle = Some(format!("{TEMP_DIR}/{}", name.to_string_lossy()));
                 }
+                Ok(())
             });
             match removed {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
+        Ok(idle)
     }
 
     #[cfg(test)]

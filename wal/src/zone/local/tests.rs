@@ -59,6 +59,24 @@ async fn objects_outlive_the_store_and_temporary_files_only_as_long_as_they_may_
 }
 
 #[tokio::test]
+async fn erasing_reports_an_idle_temporary_file_and_removes_an_old_one() {
+    let root = tempfile::tempdir().expect("a directory");
+    let store = LocalStore::open(root.path(), Blocking::Inline).expect("a store");
+    let torn = root.path().join(".tmp/torn");
+    std::fs::write(&torn, b"torn").unwrap();
+    let file = File::options().write(true).open(&torn).unwrap();
+    let written = file.metadata().unwrap().modified().unwrap();
+    for (hours, is_erased) in [(1, false), (48, true)] {
+        file.set_modified(written - std::time::Duration::from_secs(hours * 3600))
+            .unwrap();
+        assert_eq!(
+            (store.erase_deleted().await.is_ok(), !torn.exists()),
+            (is_erased, is_erased)
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_symbolic_link_does_not_lead_out() {
     let root = tempfile::tempdir().expect("a directory");
     let outside = tempfile::tempdir().expect("a directory");

@@ -127,3 +127,20 @@ async fn an_idle_store_erases_without_being_called() {
     eventually("it is erased", async || !holds(root.path(), &body(1, 100))).await;
     assert_eq!(full(&store, "stays").await, Some(body(0, 9_000).to_bytes()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_need_not_wait_for_the_time_of_the_erasure() {
+    let root = directory();
+    let store = DiskStore::open(root.path(), erasing(WITHIN)).expect("a store");
+    for n in 0..20 {
+        create(&store, &format!("k/{n}"), &body(n, 3_000)).await;
+    }
+    for key in ["k/1", "k/18"] {
+        store.delete(&crate::unproven(key)).await.expect("a delete");
+    }
+    crate::with_timeout(WITHIN / 10, store.erase_deleted())
+        .await
+        .unwrap();
+    let gone = (0..20).filter(|n| !holds(root.path(), &body(*n, 3_000)));
+    assert_eq!(Vec::from_iter(gone), [1, 18]);
+}
