@@ -221,6 +221,14 @@ bugs! {
     UnnamedSwept => "unnamed-swept",
     /// A sweep leaves what is named by a manifest alone.
     PackedSwept => "packed-swept",
+    /// A compaction marks the objects in which it leaves the originals of its runs for erasure.
+    MergeUnmarked => "merge-unmarked",
+    /// A compaction that copies trimmed records passes their erasure mark on.
+    MarkNotInherited => "mark-not-inherited",
+    /// Erasure splits the frame in which a trim point lies.
+    FrameUncut => "frame-uncut",
+    /// An object that loses its row to a manifest passes its erasure mark on.
+    PackedUnmarked => "packed-unmarked",
     /// Records are kept as long as their stream's retention says.
     RetainedTooShort => "retained-too-short",
     /// A stream that is to go when it is empty is empty when it goes.

@@ -177,6 +177,18 @@ impl FromStr for SegmentObjectId {
     }
 }
 
+impl PackedSegment {
+    /// Whether its object has no row, and also holds dead runs.
+    pub fn hides_dead_runs(&self) -> bool {
+        self.alone && self.object_len > object_len(1, self.row.place.bytes())
+    }
+}
+
+/// The length of a segment object with so many runs, of `bytes` together. The rest is its header and footer.
+pub const fn object_len(runs: u64, bytes: u64) -> u64 {
+    bytes.saturating_add(104 + 76 * runs)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -313,6 +313,14 @@ groups:
           description: Correct auth, auth-metrics or audit on the node, or change them for the cluster.
           runbook: docs/operate/troubleshooting.md#conditions
 
+      - alert: MillraceErasureOverdue
+        expr: millrace_condition{job=~".*millrace.*",name="erasure_overdue"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} sees deleted records that are still stored after erase-within'
+          description: Remove the obstacle that /readyz names, then run millrace storage erase.
+          runbook: docs/guides/erasure.md#when-erasure-is-late
+
       - alert: MillraceSettingsDiffer
         expr: millrace_condition{job=~".*millrace.*",name="settings_differ"} > 0
         labels: {severity: warning}

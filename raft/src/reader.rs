@@ -13,6 +13,8 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::*;
 use millrace_metadata::record::account::{Account, DirectoryEntry, LocalRevocation, Unreported};
+use millrace_metadata::record::erasure::{Erasure, ErasureMark};
+use millrace_metadata::record::segment::ManifestRecord;
 use millrace_metadata::record::watch::{Outbox, Watch, WatchTotals};
 use millrace_metadata::record::{Security, Uptimes};
 use millrace_metadata::version::Version;
@@ -178,6 +180,10 @@ at_one_moment! {
     checksum() -> u32;
     chain(stream: StreamId, from_seq: SeqNum, limit: usize) -> Vec<ChainLink>;
     chain_at_time(stream: StreamId, from_seq: SeqNum, timestamp: Timestamp) -> Option<ChainLink>;
+    link_at(stream: StreamId, seq_num: SeqNum) -> Option<ChainLink>;
+    manifest(id: SegmentObjectId) -> Option<ManifestRecord>;
+    erasure() -> Option<Erasure>;
+    is_due_for_erasure(object: SegmentObjectId) -> bool;
     packable(stream: StreamId, first_seq: SeqNum, limit: usize) -> Vec<PackedSegment>;
     manifests(after: Option<SegmentObjectId>, limit: usize) -> Vec<ManifestNames>;
     segment_object(id: SegmentObjectId) -> Option<SegmentObjectRecord>;
@@ -224,6 +230,7 @@ polled! {
     deleting_streams(after: Option<DeletingStream>, limit: usize) -> Vec<DeletingStream>;
     dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
     trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
+    erasure_marks(before_ms: u64, after: Option<ErasureMark>, limit: usize) -> Vec<ErasureMark>;
     has_expired_access_tokens(now_ms: u64) -> bool;
     due_streams(now_ms: u64, after: Option<Due>, limit: usize) -> Vec<Due>;
     unnoted_streams(after: Option<StreamId>, limit: usize) -> Vec<(StreamId, u64)>;

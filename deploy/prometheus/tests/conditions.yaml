@@ -150,3 +150,13 @@ tests:
       - expr: *firing
         eval_time: 1m
         exp_samples: [{labels: '{alertname="MillraceSettingsDiffer",severity="warning"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="millrace"}', values: 1 1}
+      - {series: 'millrace_condition{job="millrace",name="erasure_overdue"}', values: 0 1}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 0m, exp_samples: []}
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MillraceErasureOverdue",severity="warning"}', value: 1}]

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{HTTP_PORT, World, host};
+use crate::erasure::{self, Erasure};
 use crate::expiry::Watchers;
 use crate::invariant::{objects, timestamps};
 use crate::lifetimes::Lifetimes;
@@ -84,6 +85,7 @@ pub struct Clients {
     pub tenants: Option<Tenants>,
     /// Others that give streams and tokens short lives.
     pub lifetimes: Option<Lifetimes>,
+    pub erasure: Option<Erasure>,
     /// Others that judge early deletions.
     pub watchers: Option<Rc<Watchers>>,
     /// Others that judge progress.
@@ -164,7 +166,17 @@ impl Clients {
                 watchers.run(&stop.subscribe()).await;
             }
         };
-        let (healed, tracks, others, brief, ()) = tokio::join!(heal, working, others, brief, of_series);
+        let mut eraser = match self.erasure {
+            Some(erasure) => Some(erasure.client(self.basins(erasure::BASIN)?, self.world.clone())),
+            None => None,
+        };
+        let erasing = async {
+            if let Some(eraser) = &mut eraser {
+                eraser.run(&stop.subscribe()).await;
+            }
+        };
+        let (healed, tracks, others, brief, (), ()) =
+            tokio::join!(heal, working, others, brief, of_series, erasing);
         others?;
         let brief = brief
             .transpose()
@@ -186,6 +198,11 @@ impl Clients {
         }
         if let Some((watches, _clients)) = watches {
             watches.check(&basins[0], None, &self.world).await?;
+        }
+        if let Some(eraser) = eraser {
+            // An upgrade is completed only in runs with lifetimes.
+            let erases = self.world.releases.is_none() || self.lifetimes.is_some();
+            eraser.finish(erases && self.left.is_some()).await?;
         }
         match &self.left {
             Some(left) => self.sweep(left).await,

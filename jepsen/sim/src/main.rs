@@ -13,6 +13,7 @@ mod clients;
 mod cluster;
 mod disk;
 mod elastic;
+mod erasure;
 mod events;
 mod expiry;
 mod faults;
@@ -248,6 +249,11 @@ struct RunArgs {
     #[arg(long)]
     lifetimes: Option<bool>,
 
+    /// Whether removed records must leave the stores within seconds; implies --haste true [default: drawn from the seed,
+    /// unless the faults are given]
+    #[arg(long)]
+    erasure: Option<bool>,
+
     /// Whether watches cover the workload's streams [default: drawn from the seed, unless the faults or a series are given]
     #[arg(long)]
     watches: Option<bool>,
@@ -379,6 +385,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         haste: args.haste,
         tenants: args.tenants,
         lifetimes: args.lifetimes,
+        erasure: args.erasure,
         watches: args.watches,
         tight: args.tight,
         backups: args.backups,
@@ -512,6 +519,9 @@ impl RunArgs {
         }
         if let Some(lifetimes) = self.lifetimes {
             add("--lifetimes", lifetimes.to_string());
+        }
+        if let Some(erasure) = self.erasure {
+            add("--erasure", erasure.to_string());
         }
         if let Some(watches) = self.watches {
             add("--watches", watches.to_string());

@@ -143,6 +143,8 @@ features! {
     MarkedResponses since 6,
     /// A join code records the token that asked for it, and a member's revocation who made it.
     AccountActors since 6,
+    /// Objects that hold removed records are marked, and rewritten by a deadline.
+    Erasure since 6,
 }
 
 impl Version {

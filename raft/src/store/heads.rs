@@ -6,12 +6,14 @@
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::kv::Read;
-use millrace_metadata::state::table::{DueStreams, ExpiringTokens, TrimmedSegments, UnnotedStreams};
+use millrace_metadata::state::table::{
+    DueStreams, ErasureQueue, ExpiringTokens, TrimmedSegments, UnnotedStreams,
+};
 use millrace_metadata::state::txn::Changes;
 use parking_lot::Mutex;
 
 /// The family of each queue, and the prefix of its keys.
-const QUEUES: [(Family, &[u8]); 8] = [
+const QUEUES: [(Family, &[u8]); 9] = [
     (Family::System, DueStreams::PREFIX),
     (Family::System, UnnotedStreams::PREFIX),
     (Family::System, TrimmedSegments::PREFIX),
@@ -20,6 +22,7 @@ const QUEUES: [(Family, &[u8]); 8] = [
     (Family::DeletingBasins, &[]),
     (Family::DeletingStreams, &[]),
     (Family::DeadObjects, &[]),
+    (Family::System, ErasureQueue::PREFIX),
 ];
 
 /// Greater than every key of a queue, because those are shorter.

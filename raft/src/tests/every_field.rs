@@ -8,6 +8,7 @@ use millrace_api::name::AccessTokenId;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_metadata::pb::refusal::Reason;
 use millrace_metadata::record::Issuer;
+use millrace_metadata::record::erasure::ErasureMark;
 use millrace_metadata::record::index::{Due, TrimmedSegment};
 use millrace_metadata::record::prefix_tree::Tree;
 use millrace_metadata::record::usage::Holder;
@@ -286,6 +287,15 @@ fn check_tables(codecs: &mut Codecs) {
             part: 9,
         };
         table::<SegmentObjects>(codecs, "SegmentObject", object);
+        table::<ErasureMarks>(codecs, "ErasureMark", object);
+        table::<ErasureQueue>(
+            codecs,
+            "ErasureQueueEntry",
+            ErasureMark {
+                at_ms: number,
+                object,
+            },
+        );
         table::<DeadObjects>(codecs, "DeadObject", (number, object));
         table::<Manifests>(codecs, "ChainIndex", object);
     }
@@ -306,6 +316,7 @@ fn check_tables(codecs: &mut Codecs) {
     table::<StoredUsage>(codecs, "StoredUsage", Holder::Basin(basin_name()));
     table::<StoredUsage>(codecs, "StoredUsage", Holder::Stream(stream));
     table::<UsageReports>(codecs, "UsageReports", node);
+    table::<ErasureTable>(codecs, "Erasure", ());
     table::<AuditRuns>(codecs, "AuditRun", node);
     table::<DeclaredSettings>(codecs, "DeclaredSettings", node);
     table::<IndexProgressTable>(codecs, "StreamIndexProgress", ());

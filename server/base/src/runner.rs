@@ -195,6 +195,11 @@ impl TaskRunner {
             .collect()
     }
 
+    /// For how long every round of the task has failed.
+    pub fn failing_for(&self, task: &str) -> Option<Duration> {
+        Some(self.statuses.lock().get(task)?.failed_since?.elapsed())
+    }
+
     pub fn register(&self, registry: &mut Registry) {
         let mut metrics = registry.computed(self.clone());
         let help = "End of the background task's last round without an error on this node, in seconds since the Unix \

@@ -39,6 +39,8 @@ settings! {
     /// Unset on a node without a backup target.
     BackupKeep = "backup-keep", Duration, Abstains;
     AuditRetention = "audit-retention", Duration, Keeps;
+    /// The shortest applies, because it only concerns data that is already deleted.
+    EraseWithin = "erase-within", Duration, Abstains;
     /// It can shorten the retention of existing streams.
     InitFile = "init-file", Digest, Abstains;
     /// The graces are only compared: they delay the removal of data that is already deleted.
@@ -102,12 +104,15 @@ impl Votes {
         values.filter(move |(_, value)| !(abstains && *value == Value::Unset))
     }
 
-    fn highest(&self) -> Option<u64> {
-        let set = self.cast().filter_map(|(_, value)| match value {
+    fn set(&self) -> impl Iterator<Item = u64> + '_ {
+        self.cast().filter_map(|(_, value)| match value {
             Value::Set(value) => Some(value),
             Value::Undeclared | Value::Unset => None,
-        });
-        set.max()
+        })
+    }
+
+    fn highest(&self) -> Option<u64> {
+        self.set().max()
     }
 
     fn keep(&self) -> Option<Keep> {
@@ -139,6 +144,7 @@ impl fmt::Display for Votes {
         let describe = |(node, value)| match (value, kind) {
             (Value::Undeclared, _) => format!("unknown on node {node}"),
             (Value::Unset, _) => format!("unset on node {node}"),
+            (Value::Set(u64::MAX), Kind::Duration) => format!("never on node {node}"),
             (Value::Set(ms), Kind::Duration) => {
                 format!(
                     "{} on node {node}",
@@ -189,6 +195,11 @@ impl SharedSettings {
     /// `None` if no voter has the setting.
     pub fn keep(&self, setting: Setting) -> Result<Option<Keep>, MetaError> {
         Ok(self.votes(setting)?.keep())
+    }
+
+    /// `None` if no voter has the setting.
+    pub fn shortest(&self, setting: Setting) -> Result<Option<Duration>, MetaError> {
+        Ok(self.votes(setting)?.set().min().map(Duration::from_millis))
     }
 
     /// Whether the voters agree on this node's value.

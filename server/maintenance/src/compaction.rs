@@ -7,33 +7,31 @@
 //! ```
 //!
 //! So the metadata of a stream do not grow with its age, and the store does not keep what nobody may read. What to join
-//! is decided in [`millrace_server_segments::compactor`].
+//! is decided in [`millrace_server_segments::compactor`]. The [`Eraser`] has its turns between these steps.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
+use millrace_api::id::{ChannelId, Epoch, StreamId};
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::command::MarkSorted;
 use millrace_metadata::error::StoreError;
-use millrace_metadata::query::{SegmentObjectRecord, heir};
+use millrace_metadata::query::SegmentObjectRecord;
 use millrace_metadata::version::Feature;
-use millrace_server_base::traces::{Traced, WORK};
+use millrace_server_base::traces::Traced;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::interleaved::{self, Interleaved, Span};
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
-use millrace_server_segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
-use tokio::time::{Instant, sleep};
-use tracing::field::Empty;
+use millrace_server_segments::compactor::{Compactor, MergeError, Written, choose};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::candidates::Candidates;
 use super::unreadable::Unreadable;
+use crate::erasure::rewrite::Eraser;
+use crate::merges::{MergeNames, pause_after, record, sources, trace};
 use crate::runner::{BackgroundTask, Round, RoundResult};
 
-/// Bytes that are rewritten in a second, so as not to disturb other work.
-const BYTES_PER_SECOND: u64 = 64 << 20;
 /// An object that could not be read is left out for so many rounds at first.
 const UNREAD_ROUNDS: u32 = 10;
 /// The longest that one channel is compacted in a round.
@@ -55,9 +53,8 @@ pub struct Compaction {
     unshortened: Unreadable<StreamId>,
     /// Time between two rounds.
     interval: Duration,
-    /// The last number of a compaction in each channel, and the number of attempts under it. The names of a failed
-    /// attempt are never used again.
-    begun: HashMap<(ChannelId, Epoch), (FlushSeq, u32)>,
+    names: MergeNames,
+    eraser: Eraser,
     candidates: Candidates,
     /// The version of the candidates, and the channels that they came from, when a channel last had nothing to compact.
     settled: HashMap<ChannelId, (u64, Vec<ChannelId>)>,
@@ -72,11 +69,12 @@ impl BackgroundTask for Compaction {
     const NAME: &'static str = "compaction";
 
     async fn wait(&mut self) {
-        sleep(self.interval).await;
+        let _ = timeout(self.interval, self.eraser.until_due()).await;
     }
 
     async fn run(&mut self, round: &Round) -> RoundResult {
         let owned = self.channels.owned_epochs();
+        self.eraser.run(&owned, &mut self.names, round).await;
         self.interleaved
             .retain(|channel, _| owned.iter().any(|(id, _)| id == channel));
         self.candidates.forget_unused();
@@ -105,8 +103,16 @@ impl BackgroundTask for Compaction {
 }
 
 impl Compaction {
-    pub fn new(channels: Channels, compactor: Compactor, trimmed: MostlyTrimmed, interval: Duration) -> Self {
+    pub fn new(
+        channels: Channels,
+        compactor: Compactor,
+        trimmed: MostlyTrimmed,
+        eraser: Eraser,
+        interval: Duration,
+    ) -> Self {
         Self {
+            names: MergeNames::new(compactor.meta.clone()),
+            eraser,
             channels,
             candidates: Candidates::new(compactor.meta.clone(), compactor.small_bytes),
             settled: HashMap::new(),
@@ -115,7 +121,6 @@ impl Compaction {
             shortened: HashMap::new(),
             unshortened: Unreadable::new(interval),
             interval,
-            begun: HashMap::new(),
             interleaved: HashMap::new(),
             unread: Unreadable::new(interval.saturating_mul(UNREAD_ROUNDS)),
         }
@@ -123,6 +128,7 @@ impl Compaction {
 
     fn report_failures(&self, round: &Round) -> Result<(), StoreError> {
         let state = self.compactor.meta.state();
+        self.eraser.report_failures(round)?;
         // An object whose pause has ended was retried in this round. A stream is retried only when it is noted again.
         self.unread.report(round, |object| {
             let is_live = state
@@ -142,11 +148,16 @@ impl Compaction {
     async fn merge(&mut self, channel: ChannelId, epoch: Epoch, round: &Round) -> Result<(), MergeError> {
         let began = Instant::now();
         while began.elapsed() < TURN {
+            if self.eraser.is_due() {
+                self.eraser
+                    .run(&self.channels.owned_epochs(), &mut self.names, round)
+                    .await;
+            }
             let (small_bytes, room) = (
                 self.compactor.small_bytes,
                 self.compactor.to.space.room_to_reclaim(),
             );
-            let sources = self.sources(channel)?;
+            let sources = sources(&self.compactor.meta, channel)?;
             let seen = (self.candidates.refresh(&sources, room.is_some())?, sources);
             if room.is_none() && self.settled.get(&channel) == Some(&seen) {
                 return Ok(());
@@ -158,7 +169,7 @@ impl Compaction {
                 None => choose::objects(&objects, small_bytes),
             };
             if let Some(chosen) = chosen {
-                let Some(name) = self.next_name(channel, epoch)? else {
+                let Some(name) = self.names.next(channel, epoch)? else {
                     return Ok(());
                 };
                 let span = trace("merge", channel, chosen.len());
@@ -213,7 +224,7 @@ impl Compaction {
             }
             let mut names = owned
                 .iter()
-                .map(|(channel, epoch)| self.next_name(*channel, *epoch));
+                .map(|(channel, epoch)| self.names.next(*channel, *epoch));
             let Some(name) = names.find_map(Result::transpose).transpose()? else {
                 return Ok(());
             };
@@ -245,24 +256,6 @@ impl Compaction {
             }
         }
         Ok(())
-    }
-
-    /// The next number of a compaction in this channel; `None` unless this node serves it in this epoch.
-    fn next_name(&mut self, channel: ChannelId, epoch: Epoch) -> Result<Option<MergeName>, MergeError> {
-        let record = self.compactor.meta.state().channel(channel)?;
-        let Some(record) = record.filter(|record| record.epoch == epoch && record.activated) else {
-            return Ok(None);
-        };
-        let seq = FlushSeq(record.merge_seq.0 + 1);
-        let begun = self.begun.entry((channel, epoch)).or_insert((seq, 0));
-        let attempt = if begun.0 == seq { begun.1 + 1 } else { 0 };
-        *begun = (seq, attempt);
-        Ok(Some(MergeName {
-            channel,
-            epoch,
-            seq,
-            attempt,
-        }))
     }
 
     /// Interleaved objects that were not sorted yet.
@@ -310,7 +303,7 @@ impl Compaction {
     ) -> Result<Written, MergeError> {
         let mut walk = self.compactor.walk(chosen).await?;
         let (mut bytes, mut replaced) = (0, 0u32);
-        while let Some(name) = self.next_name(channel, epoch)?
+        while let Some(name) = self.names.next(channel, epoch)?
             && let Some(sorted) = self.compactor.sort(name, &mut walk).await?
         {
             bytes += sorted.bytes;
@@ -330,61 +323,19 @@ impl Compaction {
         }
         Ok(Written { bytes, replaced })
     }
-
-    /// The channels whose objects this one compacts: itself, and the retired channels whose heir it is.
-    fn sources(&self, channel: ChannelId) -> Result<Vec<ChannelId>, StoreError> {
-        let all = self.compactor.meta.state().channels()?;
-        let is_source = |source: &ChannelId| {
-            *source == channel || (heir(&all, *source) == Some(channel) && !planted(Bug::RetiredWithoutHeir))
-        };
-        Ok(all
-            .iter()
-            .map(|record| record.channel)
-            .filter(is_source)
-            .collect())
-    }
-}
-
-/// Begins the trace of one compaction, which reads from this many objects.
-fn trace(kind: &'static str, channel: ChannelId, objects: usize) -> tracing::Span {
-    tracing::info_span!(target: WORK, parent: None, "compaction", millrace.kind = kind,
-        millrace.channel = i64::from(channel.0), millrace.objects = objects as i64, millrace.bytes = Empty,
-        millrace.segments = Empty)
-}
-
-fn record(span: tracing::Span, written: Written) {
-    span.record("millrace.bytes", written.bytes as i64);
-    span.record("millrace.segments", i64::from(written.replaced));
-}
-
-fn pause_after(bytes: u64) -> Duration {
-    Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND as f64)
 }
 
 #[cfg(test)]
 mod tests {
     use millrace_api::config::StreamConfig;
+    use millrace_api::id::FlushSeq;
     use millrace_metadata::command::FlushedRecords;
-    use millrace_server_base::env::Env;
-    use millrace_server_segments::SegmentTarget;
+    use millrace_server_segments::compactor::MergeName;
     use millrace_wal::{Frame, ReadRange, ZoneStore};
 
     use super::*;
+    use crate::erasure::tests::{compactor, eraser};
     use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE, STREAM};
-
-    fn compactor(fixture: &Fixture, small_bytes: u64) -> Compactor {
-        Compactor {
-            env: Env::system(),
-            meta: fixture.cell.meta.clone(),
-            to: SegmentTarget {
-                store: fixture.store.clone(),
-                object_bytes: 64 << 20,
-                space: Default::default(),
-            },
-            cache: fixture.chains().cache,
-            small_bytes,
-        }
-    }
 
     #[tokio::test]
     async fn the_next_owner_does_not_examine_sorted_objects_again() {
@@ -406,6 +357,7 @@ mod tests {
                 Channels::new(NODE, meta.clone(), None),
                 compactor(&fixture, small_bytes),
                 MostlyTrimmed::new(0, Duration::ZERO),
+                eraser(&fixture, Duration::ZERO),
                 Duration::ZERO,
             );
             compaction.candidates.refresh(&[CHANNEL], false).unwrap();
@@ -437,6 +389,7 @@ mod tests {
                 epoch: old.id.epoch,
                 seq: FlushSeq(seq),
                 attempt: 0,
+                read_at_ms: None,
             };
             let written = compactor.merge(name, &[old.id]).await.unwrap();
             assert_eq!(u64::from(written.replaced), replaced);
@@ -475,6 +428,7 @@ mod tests {
             Channels::new(NODE, fixture.cell.meta.clone(), None),
             compactor(&fixture, 512),
             MostlyTrimmed::new(0, Duration::ZERO),
+            eraser(&fixture, Duration::ZERO),
             Duration::ZERO,
         );
         for _ in 0..2 {

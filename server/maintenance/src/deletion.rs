@@ -190,7 +190,8 @@ impl Deletion {
     fn is_due(&self, stream: &StreamRecord) -> bool {
         let grace_ms = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
         let marked_at_ms = stream.deletion.map_or(0, |deletion| deletion.at_ms);
-        marked_at_ms.saturating_add(grace_ms) <= self.env.now_ms()
+        let now_ms = self.env.now_ms();
+        marked_at_ms.saturating_add(grace_ms) <= now_ms || crate::is_in_the_future(marked_at_ms, now_ms)
     }
 
     /// Tells the owner of a marked stream, which then stops answering for it and closes its streamlet.
@@ -252,6 +253,20 @@ mod tests {
             deletion.deletions.get(Cause::Basin),
             u64::from(MARKED_PER_STEP) + 1
         );
+    }
+
+    #[tokio::test]
+    async fn a_deletion_that_is_dated_far_in_the_future_is_due() {
+        let fixture = Fixture::new().await;
+        let deletion = Deletion {
+            grace: Duration::from_secs(3600),
+            ..delete_basin(&fixture).await
+        };
+        deletion.mark_streams(BasinId(1)).await.unwrap();
+        let mut stream = deletion.meta.state().stream_by_id(STREAM).unwrap().unwrap();
+        assert!(!deletion.is_due(&stream));
+        stream.deletion.as_mut().unwrap().at_ms += 24 * 3_600_000;
+        assert!(deletion.is_due(&stream));
     }
 
     #[tokio::test]

@@ -10,6 +10,7 @@
 //! | `index` | builds the stream index, and checks it once a day |
 //! | `deletion` | purges deleted streams and basins |
 //! | `compaction` | joins small segment objects, and rewrites mostly dead ones |
+//! | `erasure` | rewrites objects that still hold removed records, by a deadline |
 //! | `pack` | moves the oldest segments of a long stream into manifests |
 //! | `chunks` | deletes flushed chunks |
 //! | `objects` | deletes segment objects that nothing names any more |
@@ -25,8 +26,10 @@ pub mod chunks;
 pub mod compaction;
 pub mod deletion;
 mod drops;
+pub mod erasure;
 pub mod index;
 mod long_streams;
+mod merges;
 pub mod objects;
 pub mod pack;
 pub mod repair;
@@ -47,6 +50,11 @@ mod young_trims;
 pub use millrace_server_base::runner;
 
 use millrace_raft::error::MetaError;
+
+/// Whether the time came from a clock that was far ahead. Waiting for it would keep deleted records for as long.
+fn is_in_the_future(at_ms: u64, now_ms: u64) -> bool {
+    at_ms.saturating_sub(now_ms) > 60_000
+}
 
 /// A refusal means "not now", or that another node was quicker. Neither is an error for a task.
 fn tolerate_refusal<T>(result: Result<T, MetaError>) -> Result<Option<T>, MetaError> {

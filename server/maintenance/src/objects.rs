@@ -22,7 +22,7 @@ use millrace_wal::{DeadKey, Proof, ZoneStore};
 use tokio::time::{Instant, sleep};
 
 use super::share::Share;
-use super::tolerate_refusal;
+use super::{is_in_the_future, tolerate_refusal};
 use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks for dead objects.
@@ -41,7 +41,8 @@ pub struct DeadObjects {
     pub holds: Holds,
     /// Time for readers that have begun with an object to finish.
     pub grace: Duration,
-    /// `None` on a standalone node, where one clock dates an object's death and measures its grace.
+    /// `None` on a standalone node, where one clock dates an object's death and measures its grace, until that clock
+    /// is found to have gone back.
     pub applied: Option<Applied>,
 }
 
@@ -94,7 +95,13 @@ impl BackgroundTask for DeadObjects {
             let now_ms = self.env.now_ms();
             let mut due = Vec::new();
             for dead in page {
-                if dead.dead_at_ms.saturating_add(grace_ms) <= now_ms && is_own(dead.object) {
+                let is_misdated = is_in_the_future(dead.dead_at_ms, now_ms);
+                if is_misdated && self.applied.is_none() {
+                    self.applied = Some(Applied::default());
+                    return Ok(());
+                }
+                if (is_misdated || dead.dead_at_ms.saturating_add(grace_ms) <= now_ms) && is_own(dead.object)
+                {
                     due.push(dead.object);
                 }
             }
@@ -190,6 +197,29 @@ mod tests {
             task.run(&Round::default()).await.unwrap();
             assert_eq!(fixture.keys().await, left);
             faults.heal();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_death_that_is_dated_in_the_future_waits_only_for_the_grace() {
+        let fixture = Fixture::new().await;
+        fixture.flush(1, 1).await;
+        assert!(fixture.chains().expire(STREAM, 1, 1 << 50).await.unwrap());
+        for (grace, left) in [(3600, 1), (0, 0)] {
+            let mut task = DeadObjects {
+                node: NODE,
+                env: Env::system(),
+                meta: fixture.cell.meta.clone(),
+                store: fixture.store.clone(),
+                claims: fixture.claims(),
+                holds: Holds::default(),
+                grace: Duration::from_secs(grace),
+                applied: None,
+            };
+            for _ in 0..2 {
+                task.run(&Round::default()).await.unwrap();
+            }
+            assert_eq!(fixture.keys().await.len(), left);
         }
     }
 

@@ -115,8 +115,11 @@ impl Packing {
         if stream.deletion.is_some() || rows < enough.max(again) {
             return Ok(true);
         }
-        while self.pack(stream).await? {}
-        if self.channels.owned_epochs().is_empty() {
+        let mut is_erasing = false;
+        while let Some(segments) = self.chosen(stream, &mut is_erasing)?
+            && self.pack(stream, &segments).await?
+        {}
+        if is_erasing || self.channels.owned_epochs().is_empty() {
             // It may have had something to pack.
             return Ok(false);
         }
@@ -134,10 +137,7 @@ impl Packing {
     }
 
     /// Writes one manifest. Returns whether any segments were packed.
-    async fn pack(&mut self, stream: &StreamRecord) -> Result<bool, ChainError> {
-        let Some(segments) = self.chosen(stream)? else {
-            return Ok(false);
-        };
+    async fn pack(&mut self, stream: &StreamRecord, segments: &[PackedSegment]) -> Result<bool, ChainError> {
         for (channel, epoch) in self.channels.owned_epochs() {
             let record = self.chains.meta.state().channel(channel)?;
             let Some(record) = record.filter(|it| it.epoch == epoch && it.activated) else {
@@ -148,52 +148,66 @@ impl Packing {
             let attempt = if begun.0 == seq { begun.1 + 1 } else { 0 };
             *begun = (seq, attempt);
             let name = (channel, epoch, seq);
-            let packed = self.chains.pack(name, attempt, stream.id, &segments).await?;
+            let packed = self.chains.pack(name, attempt, stream.id, segments).await?;
             return Ok(packed > 0);
         }
         Ok(false)
     }
 
-    /// The oldest segments that are worth a manifest.
-    fn chosen(&self, stream: &StreamRecord) -> Result<Option<Vec<PackedSegment>>, StoreError> {
+    /// The oldest segments that are worth a manifest. Sets `is_erasing` if erasure needs the rows of some.
+    fn chosen(
+        &self,
+        stream: &StreamRecord,
+        is_erasing: &mut bool,
+    ) -> Result<Option<Vec<PackedSegment>>, StoreError> {
         let state = self.chains.meta.state();
-        let mut first_seq = match self.first_segment(stream)? {
-            Some(first_seq) => first_seq,
-            None => return Ok(None),
-        };
-        for _ in 0..PLACES {
-            let enough = self.rows + self.kept();
-            let mut segments = state.packable(stream.id, first_seq, enough)?;
-            if segments.len() < enough {
-                return Ok(None);
+        for (mut first_seq, enough) in self.unpacked(stream)? {
+            for _ in 0..PLACES {
+                let mut segments = state.packable(stream.id, first_seq, enough.max(self.rows))?;
+                if segments.len() < enough {
+                    break;
+                }
+                segments.truncate(self.rows);
+                first_seq = segments.last().map_or(first_seq, |last| last.row.place.end_seq);
+                if are_worth_it(&segments) {
+                    if !self.is_any_due(&segments)? {
+                        return Ok(Some(segments));
+                    }
+                    *is_erasing = true;
+                }
             }
-            segments.truncate(self.rows);
-            if are_worth_it(&segments) {
-                return Ok(Some(segments));
-            }
-            first_seq = segments.last().map_or(first_seq, |last| last.row.place.end_seq);
         }
         Ok(None)
     }
 
-    /// The beginning of the segments behind the last manifest.
-    fn first_segment(&self, stream: &StreamRecord) -> Result<Option<SeqNum>, StoreError> {
+    fn is_any_due(&self, segments: &[PackedSegment]) -> Result<bool, StoreError> {
         let state = self.chains.meta.state();
-        let mut from_seq = stream.unpacked_through;
-        let mut first = None;
+        segments.iter().try_fold(false, |any, it| {
+            Ok(any || state.is_due_for_erasure(it.row.object)?)
+        })
+    }
+
+    /// Where each series of segments begins, and how many it needs to be packed. Erasure leaves some between manifests.
+    fn unpacked(&self, stream: &StreamRecord) -> Result<Vec<(SeqNum, usize)>, StoreError> {
+        let state = self.chains.meta.state();
+        let (mut from_seq, mut first, mut series) = (stream.unpacked_through, None, Vec::new());
         loop {
             let links = state.chain(stream.id, from_seq, LINKS)?;
             for link in &links {
                 match link {
                     ChainLink::Segment(segment) => first = first.or(Some(segment.row.place.first_seq)),
-                    ChainLink::Index(_) => first = None,
+                    ChainLink::Index(_) => {
+                        series.extend(first.take().map(|first| (first, self.kept().max(2))));
+                    }
                 }
             }
             match links.last() {
                 Some(last) if links.len() == LINKS => from_seq = last.end_seq(),
-                _ => return Ok(first),
+                _ => break,
             }
         }
+        series.extend(first.map(|first| (first, self.rows + self.kept())));
+        Ok(series)
     }
 }
 
@@ -210,6 +224,7 @@ fn are_worth_it(segments: &[PackedSegment]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::erasure::tests::{mark, request};
     use millrace_server_stores::fixture::{Fixture, NODE, STREAM};
 
     #[tokio::test]
@@ -220,6 +235,38 @@ mod tests {
         let channels = Channels::new(NODE, meta.clone(), None);
         let packing = Packing::new(NODE, channels, fixture.chains(), 2, Duration::ZERO);
         let stream = meta.state().stream_by_id(STREAM).unwrap().unwrap();
-        assert_eq!(packing.first_segment(&stream).unwrap(), Some(6));
+        assert_eq!(packing.unpacked(&stream).unwrap(), [(6, 2)]);
+    }
+
+    #[tokio::test]
+    async fn a_gap_between_manifests_is_packed_again_unless_it_is_due_for_erasure() {
+        for is_due in [false, true] {
+            let fixture = Fixture::new().await;
+            let [_, middle, _] = fixture.flush_and_pack_three().await;
+            let (meta, chains) = (&fixture.cell.meta, fixture.chains());
+            request(&fixture).await;
+            let manifest = chains
+                .read(&meta.state().manifest(middle).unwrap().unwrap())
+                .await
+                .unwrap();
+            chains.unpack(manifest.clone(), true).await.unwrap();
+            mark(&fixture, vec![manifest.entries[1].row.object]).await;
+            if is_due {
+                request(&fixture).await;
+            }
+            let packing = Packing::new(
+                NODE,
+                Channels::new(NODE, meta.clone(), None),
+                chains,
+                2,
+                Duration::ZERO,
+            );
+            let (stream, mut is_erasing) = (meta.state().stream_by_id(STREAM).unwrap().unwrap(), false);
+            let chosen = packing.chosen(&stream, &mut is_erasing).unwrap();
+            assert_eq!(
+                (chosen, is_erasing),
+                ((!is_due).then_some(manifest.entries), is_due)
+            );
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt;
 use millrace_api::id::NodeId;
+use millrace_metadata::version::Feature;
 use millrace_server_base::config::Task;
 use millrace_server_base::env::Env;
 use millrace_server_base::space::Space;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 
 use super::share::Share;
 use crate::runner::{BackgroundTask, Round, RoundResult};
-use crate::sweep::{Remark, Scope, Sweep, SweepError, remove};
+use crate::sweep::{Remark, Scope, Sweep, SweepError, erase_deleted, remove};
 
 /// Orphans that are remembered until the next sweep. Others are found again later.
 const ORPHANS_MAX: usize = 100_000;
@@ -82,6 +83,12 @@ impl Sweeps {
         if shares.is_empty() {
             return Ok(Suspects::new());
         }
+        if shares.iter().any(|share| share.is_first()) && self.cell.meta.version()?.has(Feature::Erasure) {
+            for (zone, error) in erase_deleted(&self.cell).await {
+                tracing::info!(zone, %error, "failed to erase deleted data from a store's files; will retry");
+                report(round, error);
+            }
+        }
         let mut sweep = Sweep::new(self.cell.clone(), Scope::Shares(shares));
         let (mut found, mut removed, mut unknown) = (Suspects::new(), 0u64, 0u64);
         let mut failures = 0;
@@ -99,12 +106,7 @@ impl Sweeps {
             };
             if let Some(error) = looked.passed_over {
                 tracing::info!(?looked.area, %error, "orphan sweep skipped a zone; will retry in a later sweep");
-                // A replica store that is down has a health condition of its own.
-                if error.retryable() {
-                    round.postpone(1);
-                } else {
-                    round.fail(1, error);
-                }
+                report(round, error);
             }
             let mut proven = Vec::new();
             let (applied, held_after) = (self.cell.meta.applied_index(), self.holds.keep_after());
@@ -165,6 +167,15 @@ impl Sweeps {
             }
         }
         failed
+    }
+}
+
+/// A replica store that is down has a health condition of its own.
+fn report(round: &Round, error: millrace_wal::StoreError) {
+    if error.retryable() {
+        round.postpone(1);
+    } else {
+        round.fail(1, error);
     }
 }
 

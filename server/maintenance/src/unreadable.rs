@@ -52,6 +52,11 @@ impl<K: Copy + Eq + Hash> Unreadable<K> {
         );
     }
 
+    /// Ends all pauses.
+    pub fn retry_now(&mut self) {
+        self.objects.values_mut().for_each(|it| it.is_left_out = false);
+    }
+
     pub fn is_left_out(&self, object: K) -> bool {
         self.objects.get(&object).is_some_and(|it| it.is_left_out)
     }

@@ -226,10 +226,16 @@ impl Chains {
         let Some(ChainLink::Index(record)) = first else {
             return Ok(());
         };
-        let index = self.read(&record).await?;
+        self.unpack(self.read(&record).await?, false).await
+    }
+
+    /// See [`UnpackChain`].
+    pub async fn unpack(&self, index: Manifest, for_erasure: bool) -> Result<(), ChainError> {
+        let stream = index.stream;
         let command = UnpackChain {
             stream,
-            index: record.row.object,
+            index: index.id,
+            for_erasure,
             segments: index.entries,
             now_ms: self.env.now_ms(),
         };
@@ -239,7 +245,7 @@ impl Chains {
     }
 
     /// Reads the manifest from the store, without the cache.
-    async fn read(&self, record: &ManifestRecord) -> Result<Manifest, ChainError> {
+    pub async fn read(&self, record: &ManifestRecord) -> Result<Manifest, ChainError> {
         let object = record.row.object;
         let check = |bytes: Bytes| decode(record, &bytes);
         let index = read_checked(&*self.store, &object.to_string(), ReadRange::Full, check).await?;

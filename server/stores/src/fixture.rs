@@ -454,12 +454,16 @@ impl Fixture {
 
     /// Puts so many of the stream's segments from this record on into an index.
     pub async fn pack(&self, first_seq: u64, count: usize) -> SegmentObjectId {
+        self.pack_of(STREAM, first_seq, count).await
+    }
+
+    pub async fn pack_of(&self, stream: StreamId, first_seq: u64, count: usize) -> SegmentObjectId {
         let id = self.name(SegmentOrigin::Index, self.channel().pack_seq.0 + 1);
-        let segments = self.cell.meta.state().packable(STREAM, first_seq, count).unwrap();
+        let segments = self.cell.meta.state().packable(stream, first_seq, count).unwrap();
         let name = (id.channel, id.epoch, id.seq);
         let packed = self
             .chains()
-            .pack(name, id.part, STREAM, &segments)
+            .pack(name, id.part, stream, &segments)
             .await
             .unwrap();
         assert_eq!(packed as usize, count);

@@ -13,9 +13,13 @@ const VERSION_PAUSE: Duration = Duration::from_secs(1);
 
 /// A chunk is deleted `flush-interval` plus `reader-grace` after it was written. With twice that time to erase it, the
 /// chunks beside it are deleted too by then, and hardly any are copied.
-pub fn settings(flush: &FlushLimits, trims: &TrimGrace, meta: &Meta) -> LogSettings {
+pub fn erase_within(flush: &FlushLimits, trims: &TrimGrace) -> Duration {
     let lifetime = flush.interval.saturating_add(trims.readers);
-    let settings = LogSettings::erasing_within(lifetime.saturating_mul(2).max(ERASE_WITHIN_MIN));
+    lifetime.saturating_mul(2).max(ERASE_WITHIN_MIN)
+}
+
+pub fn settings(flush: &FlushLimits, trims: &TrimGrace, meta: &Meta) -> LogSettings {
+    let settings = LogSettings::erasing_within(erase_within(flush, trims));
     salt_if_allowed(&settings, meta);
     settings
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use millrace_api::segment::{RunPlace, SegmentObjectId};
+use millrace_api::segment::{RunPlace, SegmentObjectId, object_len};
 
 use super::header::{self, SEGMENT_HEADER_LEN};
 use super::index::{RunIndex, RunIndexEntry};
@@ -223,3 +223,5 @@ impl OpenRun {
 }
 
 const _: () = assert!(SEGMENT_HEADER_LEN as u64 + SEGMENT_FOOTER_LEN_MAX <= SEGMENT_OBJECT_LEN_MAX);
+// The metadata finds dead runs by this length.
+const _: () = assert!(object_len(1000, 0) == (SEGMENT_HEADER_LEN + SegmentFooter::encoded_len(1000)) as u64);

@@ -114,6 +114,9 @@ pub(super) fn place(bug: Bug) -> Setup {
         }
         Bug::RetiredSealsSwept => ("watched", Series("retirement")),
         Bug::CreatedBesideRetired => ("many", Drawn("retire,worker")),
+        Bug::MergeUnmarked | Bug::MarkNotInherited | Bug::FrameUncut | Bug::PackedUnmarked => {
+            ("plain", Drawn("none"))
+        }
         Bug::PackedSwept => ("plain", Drawn("none")),
         Bug::RetainedTooShort | Bug::DeletedUnlessEmpty => ("retention", Drawn("none")),
         Bug::DueNotMoved => ("plain", Drawn("none")),
@@ -233,6 +236,10 @@ pub(super) fn place(bug: Bug) -> Setup {
             };
         }
     };
+    let is_of_erasure = matches!(
+        bug,
+        Bug::MergeUnmarked | Bug::MarkNotInherited | Bug::FrameUncut | Bug::PackedUnmarked
+    );
     Setup {
         workload: Some(workload),
         class: match bug {
@@ -245,31 +252,32 @@ pub(super) fn place(bug: Bug) -> Setup {
             _ => "standard",
         },
         standalone: bug.name().starts_with("bucket-") || bug == Bug::ForeignNotFoundTrusted,
-        haste: matches!(
-            bug,
-            Bug::FlushBeyondDurable
-                | Bug::ChunksGoBeforeCommit
-                | Bug::SealsSwept
-                | Bug::RetiredSealsSwept
-                | Bug::CheckpointPastUndecided
-                | Bug::WithdrawnOfferCompleted
-                | Bug::WaitingUncounted
-                | Bug::SweepsOnWorkers
-                | Bug::ShareWithoutChannel
-                | Bug::CacheAbsenceBelieved
-                | Bug::CacheStoreUnchecked
-                | Bug::UnnamedSwept
-                | Bug::PackedSwept
-                | Bug::RetainedTooShort
-                | Bug::DeletedUnlessEmpty
-                | Bug::OneVoterCounts
-                | Bug::GoneUntold
-                | Bug::BackupSkipsPacked
-                | Bug::PruneBesideBackup
-                | Bug::PruneUnfenced
-                | Bug::PruneFilesFirst
-                | Bug::BackupTrustsCondemned
-        ),
+        haste: is_of_erasure
+            || matches!(
+                bug,
+                Bug::FlushBeyondDurable
+                    | Bug::ChunksGoBeforeCommit
+                    | Bug::SealsSwept
+                    | Bug::RetiredSealsSwept
+                    | Bug::CheckpointPastUndecided
+                    | Bug::WithdrawnOfferCompleted
+                    | Bug::WaitingUncounted
+                    | Bug::SweepsOnWorkers
+                    | Bug::ShareWithoutChannel
+                    | Bug::CacheAbsenceBelieved
+                    | Bug::CacheStoreUnchecked
+                    | Bug::UnnamedSwept
+                    | Bug::PackedSwept
+                    | Bug::RetainedTooShort
+                    | Bug::DeletedUnlessEmpty
+                    | Bug::OneVoterCounts
+                    | Bug::GoneUntold
+                    | Bug::BackupSkipsPacked
+                    | Bug::PruneBesideBackup
+                    | Bug::PruneUnfenced
+                    | Bug::PruneFilesFirst
+                    | Bug::BackupTrustsCondemned
+            ),
         tenants: matches!(
             bug,
             Bug::TokensForEver
@@ -289,6 +297,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         ),
         goes_wrong,
         besides: match bug.name().split('-').next() {
+            _ if is_of_erasure => " --erasure true",
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
             _ if matches!(bug, Bug::DiskNotSynced | Bug::UnansweredWriteAsDone) => " --layout disks",
             _ if matches!(

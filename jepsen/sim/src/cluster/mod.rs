@@ -26,6 +26,7 @@ use crate::ambient::Machine;
 use crate::backups::{Plan, Requests};
 use crate::disk;
 use crate::elastic::{Elastic, Hiring};
+use crate::erasure::Erasure;
 use crate::events::Events;
 use crate::findings::Findings;
 use crate::haste::Haste;
@@ -125,6 +126,7 @@ pub struct Shape {
     pub tenants: bool,
     /// `None`: only the workload decides how long records and streams live.
     pub lifetimes: Option<Lifetimes>,
+    pub erasure: Option<Erasure>,
     /// `None`: the nodes form a cluster.
     pub standalone: Option<Standalone>,
     pub layout: Layout,

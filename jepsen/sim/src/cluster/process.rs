@@ -235,6 +235,7 @@ impl Process {
         let config = NodeConfig {
             // Relative, so that no run has the name of its directory in what it does.
             data_dir: Some(self.dir.clone()),
+            erase_within: self.shape.erasure.map(|it| it.within),
             index: Lifetimes::pace(self.shape.lifetimes),
             ..NodeConfig::resolve(settings)?
         };

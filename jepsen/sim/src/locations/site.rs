@@ -125,6 +125,7 @@ impl Cluster {
             tight: None,
             tenants: true,
             lifetimes: None,
+            erasure: None,
             standalone: None,
             layout: Layout::Store,
             backups: None,

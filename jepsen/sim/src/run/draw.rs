@@ -13,6 +13,7 @@ use super::Run;
 use crate::backups::Plan;
 use crate::cluster::Shape;
 use crate::elastic::{self, Elastic};
+use crate::erasure::Erasure;
 use crate::faults::{Kind, Series};
 use crate::haste::Haste;
 use crate::layout::Layout;
@@ -107,7 +108,7 @@ impl Run {
             && self.elastic != Some(true)
             && chosen != Some(Workload::Durable);
         let stays_at_2 = self.cluster_version.map_or(
-            hands_over && is_half && may_be_older && self.watches != Some(true),
+            hands_over && is_half && may_be_older && self.watches != Some(true) && self.erasure != Some(true),
             |version| version == 2,
         );
         let may_draw_series = is_cluster && draws_faults && self.series.is_none() && !hands_over;
@@ -141,6 +142,7 @@ impl Run {
         let tight = Tight::draw(self.seed, self.tight.or(wants_tight), series);
         // What an owner has in memory is not looked up, and so not missed when it is gone.
         let wants_haste = matches!(workload, Workload::Retention | Workload::Skewed).then_some(true);
+        let wants_haste = wants_haste.or(self.erasure.filter(|wanted| *wanted));
         let haste = Haste::draw(self.seed, self.haste.or(wants_haste)).map(|haste| haste.suit(workload));
         let mut drawn = SmallRng::seed_from_u64(rng.random());
         // Drawn apart, so that a run over one store does not depend on there being zones.
@@ -277,7 +279,16 @@ impl Run {
             layout,
             backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),
             elastic,
+            erasure: None,
         };
+        // Those workloads need their own size of flushes.
+        let draws_erasure =
+            draws_faults && !stays_at_2 && !matches!(workload, Workload::Skewed | Workload::Lagging);
+        let shape = Erasure::draw(
+            self.seed,
+            self.erasure.or((!draws_erasure).then_some(false)),
+            shape,
+        );
         let draws_watches = draws_faults && self.series.is_none() && !stays_at_2 && watches::draw(self.seed);
         Ok(Drawn {
             workload,
@@ -346,6 +357,7 @@ impl Run {
             self.backups,
             self.elastic,
             self.watches,
+            self.erasure,
         ];
         !wishes.contains(&Some(true))
             && self.tight.is_none()

@@ -89,6 +89,8 @@ pub struct Run {
     pub lifetimes: Option<bool>,
     /// See [`watches`](crate::watches). `None`: drawn, if the faults and the series are.
     pub watches: Option<bool>,
+    /// See [`erasure`](crate::erasure). `None`: drawn, if the faults are.
+    pub erasure: Option<bool>,
     /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
     pub tight: Option<bool>,
     /// Whether backups are taken. `None`: drawn, if the faults are.
@@ -271,6 +273,8 @@ impl Run {
             phase: phase.clone(),
             ready: ready.clone(),
             lifetimes: shape.lifetimes,
+            // A recovery may undo a removal.
+            erasure: shape.erasure.filter(|_| !recovers),
             left: left.clone(),
             seen: seen.clone(),
         };

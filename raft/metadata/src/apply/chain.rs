@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  PackChain     segment segment segment … segment      ─►  manifest … segment
-//!  UnpackChain   manifest (the first row of the stream) ─►  segment segment segment …
+//!  UnpackChain   manifest                               ─►  segment segment segment …
 //! ```
 //!
 //! - The row of a manifest stands in the same family as those of segments, under the same kind of key, the last
@@ -13,16 +13,18 @@
 //! - Packed segments stay alive, and their objects go on counting them. An object without other live segments loses its
 //!   row until they are unpacked.
 //! - The checksum is computed here, over the rows: nothing that the manifest says is believed.
-//! - Unpacked segments are not packed again. Only the first row is unpacked, in order to shorten the stream.
+//! - To shorten a stream, only its first row is unpacked, and those segments are not packed again. Erasure unpacks any.
+//! - An object that loses its row passes its erasure mark to the manifest, and gets it back with its row.
 
 use std::collections::BTreeMap;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 
 use super::objects::{At, NewObjects, invalid, no_row, release};
-use super::{Outcome, channel, purge, segments};
+use super::{Outcome, channel, erasure, purge, segments};
 use crate::command::{
     ChainPacked, ChainUnpacked, DropIndex, PACK_SEGMENTS_MAX, PackChain, Response, UnpackChain,
 };
@@ -71,7 +73,7 @@ pub fn pack(txn: &mut Txn<'_>, c: &PackChain, index: u64) -> Outcome<Response> {
         replace(txn, c, stream, &found, &mut objects)?;
         count = c.segments;
     }
-    objects.write(txn, at);
+    objects.write(txn, at)?;
     row.pack_seq = c.pack_seq;
     txn.write::<Channels>(&c.channel, &row);
     packed(index, count)
@@ -146,7 +148,7 @@ fn replace(
     };
     for packed in found {
         txn.remove::<Segments>(&(stream.id, packed.row.place.end_seq - 1));
-        give_up(txn, packed)?;
+        give_up(txn, packed, object)?;
     }
     txn.write::<Segments>(&(stream.id, last.row.place.end_seq - 1), &ChainRow::Index(index));
     let names = ManifestNamesRow {
@@ -160,10 +162,14 @@ fn replace(
 }
 
 /// Counts a segment as packed in the row of its object, or removes that row if nothing else in it is alive.
-fn give_up(txn: &mut Txn<'_>, packed: &PackedSegment) -> Result<(), StoreError> {
+fn give_up(txn: &mut Txn<'_>, packed: &PackedSegment, manifest: SegmentObjectId) -> Result<(), StoreError> {
     let id = packed.row.object;
     if packed.alone {
         txn.remove::<SegmentObjects>(&id);
+        let since_ms = erasure::unmark(txn, id)?;
+        if (since_ms.is_some() || packed.hides_dead_runs()) && !planted(Bug::PackedUnmarked) {
+            erasure::mark(txn, manifest, since_ms)?;
+        }
         return Ok(());
     }
     let row = txn.row::<SegmentObjects>(&id)?.ok_or_else(|| no_row(&id))?;
@@ -191,7 +197,9 @@ pub fn unpack(txn: &mut Txn<'_>, c: &UnpackChain, index: u64) -> Outcome<Respons
     let Some(mut stream) = txn.row::<Streams>(&c.stream)? else {
         return unpacked(0);
     };
-    let Some((key, row)) = first_index(txn, c.stream, c.index)? else {
+    let first = c.segments.first().filter(|_| c.for_erasure);
+    let from_seq = first.map_or(0, |packed| packed.row.place.first_seq);
+    let Some((key, row)) = first_index(txn, c.stream, from_seq, c.index)? else {
         return unpacked(0);
     };
     let same =
@@ -203,12 +211,17 @@ pub fn unpack(txn: &mut Txn<'_>, c: &UnpackChain, index: u64) -> Outcome<Respons
         now_ms: c.now_ms,
         index,
     };
-    remove_manifest(txn, (c.stream, key), c.index, at)?;
+    let since_ms = remove_manifest(txn, (c.stream, key), c.index, at)?;
     for packed in &c.segments {
         take_back(txn, packed)?;
+        if packed.hides_dead_runs() || packed.row.place.first_seq < stream.trim {
+            erasure::mark(txn, packed.row.object, since_ms)?;
+        }
         segments::write(txn, c.stream, packed.row.clone());
     }
-    stream.unpacked_through = stream.unpacked_through.max(key + 1);
+    if !c.for_erasure {
+        stream.unpacked_through = stream.unpacked_through.max(key + 1);
+    }
     segments::count(txn, &mut stream, u64::from(row.segments), 0)?;
     txn.write::<Streams>(&stream.id, &stream);
     segments::note_trimmed(txn, &stream)?;
@@ -224,7 +237,7 @@ pub fn drop_index(txn: &mut Txn<'_>, c: &DropIndex, index: u64) -> Outcome<Respo
         return Ok(Response::Done);
     };
     purge::must_be_over(txn, &stream)?;
-    let Some((key, _)) = first_index(txn, c.stream, c.index)? else {
+    let Some((key, _)) = first_index(txn, c.stream, 0, c.index)? else {
         return Ok(Response::Done);
     };
     let at = At {
@@ -233,29 +246,33 @@ pub fn drop_index(txn: &mut Txn<'_>, c: &DropIndex, index: u64) -> Outcome<Respo
     };
     remove_manifest(txn, (c.stream, key), c.index, at)?;
     segments::note_trimmed(txn, &stream)?;
+    erasure::restart_scan(txn, index)?;
     Ok(Response::Done)
 }
 
-/// Removes the rows of a manifest, whose object is dead then. The caller decides what becomes of its segments.
-fn remove_manifest(
+/// Removes the rows of a manifest, whose object is dead then. The caller decides what becomes of its segments, and of
+/// its erasure mark, which is returned.
+pub fn remove_manifest(
     txn: &mut Txn<'_>,
     key: (StreamId, SeqNum),
     index: SegmentObjectId,
     at: At,
-) -> Result<(), StoreError> {
+) -> Result<Option<u64>, StoreError> {
     txn.remove::<Segments>(&key);
     txn.remove::<Manifests>(&index);
     let len = txn.row::<SegmentObjects>(&index)?.map_or(0, |object| object.len);
-    release(txn, index, len, at)
+    release(txn, index, len, at)?;
+    erasure::unmark(txn, index)
 }
 
-/// The manifest with this name and its last record, if it is the first row of the stream.
+/// The manifest with this name and its last record, if it is the stream's first row from `from_seq` on.
 fn first_index(
     txn: &Txn<'_>,
     stream: StreamId,
+    from_seq: SeqNum,
     index: SegmentObjectId,
 ) -> Outcome<Option<(SeqNum, IndexRow)>> {
-    let first = segments::links(txn, stream, 0, 1)?.into_iter().next();
+    let first = segments::links(txn, stream, from_seq, 1)?.into_iter().next();
     Ok(match first {
         Some(((_, last), ChainRow::Index(row))) if row.object == index => Some((last, row)),
         _ => None,

@@ -58,7 +58,7 @@ pub fn commit(txn: &mut Txn<'_>, c: &CommitFlush, index: u64) -> Outcome<Respons
         now_ms: c.now_ms,
         index,
     };
-    objects.write(txn, at);
+    objects.write(txn, at)?;
     // Epochs that no replay reads any more.
     for epoch in row.checkpoint.epoch.0..c.through.epoch.0 {
         txn.remove::<Epochs>(&(c.channel, Epoch(epoch)));

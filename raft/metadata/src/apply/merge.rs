@@ -4,15 +4,16 @@
 //! still stand there, and if it says the same about their records. At the beginning of a stream, a run may leave out
 //! what is below the trim point.
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 
 use super::objects::{At, NewObjects, invalid, release};
-use super::{Outcome, channel, marks, segments};
+use super::{Outcome, channel, erasure, marks, segments};
 use crate::command::{CommitMerge, FLUSH_STREAMS_MAX, Merged, MergedRun, Response};
 use crate::record::segment::SegmentRow;
 use crate::refused::Refused;
-use crate::state::table::{Channels, ReadTable, Segments, Streams};
+use crate::state::table::{Channels, ErasureMarks, ReadTable, Segments, Streams};
 use crate::state::txn::Txn;
 
 pub fn commit(txn: &mut Txn<'_>, c: &CommitMerge, index: u64) -> Outcome<Response> {
@@ -46,9 +47,9 @@ pub fn commit(txn: &mut Txn<'_>, c: &CommitMerge, index: u64) -> Outcome<Respons
     let mut replaced = 0;
     for run in &c.runs {
         must_be_whole(run, &objects)?;
-        replaced += replace(txn, run, c.marks, &mut objects, at)?;
+        replaced += replace(txn, c, run, &mut objects, at)?;
     }
-    objects.write(txn, at);
+    objects.write(txn, at)?;
     row.merge_seq = c.merge_seq;
     txn.write::<Channels>(&c.channel, &row);
     answer(index, replaced)
@@ -85,27 +86,33 @@ fn must_be_whole(run: &MergedRun, objects: &NewObjects) -> Outcome<()> {
 /// Replaces the sources of a run. Answers the number of replaced segments.
 fn replace(
     txn: &mut Txn<'_>,
+    c: &CommitMerge,
     run: &MergedRun,
-    with_marks: bool,
     objects: &mut NewObjects,
     at: At,
 ) -> Outcome<u32> {
-    let Some(mut stream) = txn.row::<Streams>(&run.stream)? else {
-        return Ok(0);
-    };
-    let Some(found) = found(txn, run, stream.trim)? else {
+    let stream = txn.row::<Streams>(&run.stream)?;
+    let trim = stream.as_ref().map_or(0, |stream| stream.trim);
+    let found = found(txn, run, trim)?;
+    if found.is_none() || run.place.first_seq < trim {
+        inherit_mark(txn, c, run, objects.id(run.part))?;
+    }
+    let Some((mut stream, found)) = stream.zip(found) else {
         return Ok(0);
     };
     must_say_the_same(run, &found)?;
     for (last, segment) in &found {
         txn.remove::<Segments>(&(run.stream, *last));
         release(txn, segment.object, segment.place.bytes(), at)?;
+        if planted(Bug::MergeUnmarked) && !c.omits_trimmed {
+            erasure::unmark(txn, segment.object)?;
+        }
     }
     let merged = SegmentRow {
         object: objects.take(run.part, run.place.bytes()),
         place: run.place,
         appended_before_ms: run.appended_before_ms,
-        marks: if with_marks {
+        marks: if c.marks {
             marks::merged(&found, run.place.first_seq, stream.config.retention, at.now_ms)
         } else {
             Vec::new()
@@ -115,7 +122,20 @@ fn replace(
     segments::count(txn, &mut stream, 1, found.len() as u64)?;
     txn.write::<Streams>(&stream.id, &stream);
     segments::note_trimmed(txn, &stream)?;
+    if planted(Bug::MarkNotInherited) {
+        erasure::unmark(txn, objects.id(run.part))?;
+    }
     Ok(u32::try_from(found.len()).unwrap_or(u32::MAX))
+}
+
+/// Marks a new object to which removed records were copied, so that copying does not postpone their erasure.
+fn inherit_mark(txn: &mut Txn<'_>, c: &CommitMerge, run: &MergedRun, object: SegmentObjectId) -> Outcome<()> {
+    erasure::mark(txn, object, c.read_at_ms)?;
+    for source in run.sources.iter().filter(|_| !c.omits_trimmed) {
+        let since_ms = txn.row::<ErasureMarks>(source)?;
+        erasure::mark(txn, object, since_ms)?;
+    }
+    Ok(())
 }
 
 /// The segments between the ends of the run, each with its last record, if they are its sources. Segments of a stream

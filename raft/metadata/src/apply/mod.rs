@@ -17,6 +17,7 @@
 //! | `offers` | speculative moves |
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
 //! | `segments`, `objects`, `marks` | retention, and dead objects |
+//! | `erasure` | objects that still hold removed records |
 //! | `security` | the security settings of the cluster |
 //! | `tokens` | access tokens |
 //! | `quotas` | the counts behind limits on tokens, basins and streams |
@@ -37,6 +38,7 @@ mod channel;
 mod churn;
 mod directory;
 mod durable;
+mod erasure;
 mod flush;
 mod import;
 mod index;
@@ -196,6 +198,9 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::DropSegments(c) => segments::drop_some(txn, c, index),
         Command::ExpireSegments(c) => segments::expire(txn, c, index),
         Command::MarkSorted(c) => objects::mark_sorted(txn, c),
+        Command::AdvanceErasure(c) => erasure::advance(txn, c, index),
+        Command::MarkForErasure(c) => erasure::mark_scanned(txn, c),
+        Command::ReleaseObject(c) => objects::release_lost(txn, c, index),
         Command::ForgetObjects(c) => objects::forget(txn, c),
         Command::DeleteEmptyStream(c) => stream::delete_empty(txn, c, index),
         Command::CompareState(_) => legacy::compare_state(txn, index),

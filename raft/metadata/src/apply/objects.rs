@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 
-use super::Outcome;
-use crate::command::{FLUSH_OBJECTS_MAX, FlushedObject, ForgetObjects, MarkSorted, Response};
+use super::{Outcome, erasure};
+use crate::command::{FLUSH_OBJECTS_MAX, FlushedObject, ForgetObjects, MarkSorted, ReleaseObject, Response};
 use crate::error::StoreError;
 use crate::record::segment::{Death, SegmentObjectRow};
 use crate::refused::Refused;
@@ -84,11 +84,15 @@ impl NewObjects {
             object.live_runs += 1;
             object.live_bytes = object.live_bytes.saturating_add(bytes);
         }
+        self.id(part)
+    }
+
+    pub fn id(&self, part: u32) -> SegmentObjectId {
         SegmentObjectId { part, ..self.name }
     }
 
     /// Writes the rows of the objects. An object of which no run was taken is dead from the start.
-    pub fn write(self, txn: &mut Txn<'_>, at: At) {
+    pub fn write(self, txn: &mut Txn<'_>, at: At) -> Result<(), StoreError> {
         for (part, object) in self.parts {
             let id = SegmentObjectId { part, ..self.name };
             let mut row = SegmentObjectRow {
@@ -101,8 +105,9 @@ impl NewObjects {
                 committed_at_ms: at.now_ms,
                 death: None,
             };
-            settle(txn, id, &mut row, at);
+            settle(txn, id, &mut row, at)?;
         }
+        Ok(())
     }
 }
 
@@ -121,8 +126,35 @@ pub fn release(txn: &mut Txn<'_>, id: SegmentObjectId, bytes: u64, at: At) -> Re
             format_args!("the live count of {id} omits a segment that references it"),
         )
     })?;
-    settle(txn, id, &mut row, at);
-    Ok(())
+    settle(txn, id, &mut row, at)
+}
+
+pub fn release_lost(txn: &mut Txn<'_>, c: &ReleaseObject, index: u64) -> Outcome<Response> {
+    if let Some(row) = txn
+        .row::<SegmentObjects>(&c.object)?
+        .filter(|row| row.death.is_none())
+    {
+        if row.live_runs > row.packed_runs {
+            return Err(Refused::ObjectLive(c.object).into());
+        }
+        let now_ms = c.now_ms;
+        recount_packed(txn, c.object, row, (0, 0), At { now_ms, index })?;
+    }
+    Ok(Response::Done)
+}
+
+/// Corrects a live object's count of packed runs and their bytes, after a manifest was removed without being unpacked.
+pub fn recount_packed(
+    txn: &mut Txn<'_>,
+    id: SegmentObjectId,
+    mut row: SegmentObjectRow,
+    (runs, bytes): (u64, u64),
+    at: At,
+) -> Result<(), StoreError> {
+    row.live_runs = row.live_runs - row.packed_runs + runs;
+    row.live_bytes = row.live_bytes - row.packed_bytes + bytes;
+    (row.packed_runs, row.packed_bytes) = (runs, bytes);
+    settle(txn, id, &mut row, at)
 }
 
 /// The error for a row that names a missing object.
@@ -130,8 +162,16 @@ pub fn no_row(id: &SegmentObjectId) -> StoreError {
     StoreError::corrupt("segment_objects", format_args!("object {id} is missing"))
 }
 
-/// Writes the row of an object, and queues the object for deletion if nothing names it any more.
-fn settle(txn: &mut Txn<'_>, id: SegmentObjectId, row: &mut SegmentObjectRow, at: At) {
+/// Writes the row of an object. Marks it for erasure if it has dead runs, and queues it for deletion if it has no others.
+fn settle(
+    txn: &mut Txn<'_>,
+    id: SegmentObjectId,
+    row: &mut SegmentObjectRow,
+    at: At,
+) -> Result<(), StoreError> {
+    if row.record(id).has_dead_runs() {
+        erasure::mark(txn, id, None)?;
+    }
     if row.live_runs == 0 {
         row.death = Some(Death {
             at_ms: at.now_ms,
@@ -140,6 +180,7 @@ fn settle(txn: &mut Txn<'_>, id: SegmentObjectId, row: &mut SegmentObjectRow, at
         txn.write::<DeadObjects>(&(at.index, id), &());
     }
     txn.write::<SegmentObjects>(&id, row);
+    Ok(())
 }
 
 pub fn mark_sorted(txn: &mut Txn<'_>, c: &MarkSorted) -> Outcome<Response> {
@@ -165,6 +206,7 @@ pub fn forget(txn: &mut Txn<'_>, c: &ForgetObjects) -> Outcome<Response> {
         let Some(death) = row.death else {
             return Err(Refused::ObjectLive(*id).into());
         };
+        erasure::unmark(txn, *id)?;
         txn.remove::<SegmentObjects>(id);
         txn.remove::<DeadObjects>(&(death.log_index, *id));
     }

@@ -8,8 +8,8 @@ use millrace_api::id::{ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 
-use super::objects::{At, release};
-use super::{outbox, segments, watch};
+use super::objects::{self, At, release};
+use super::{chain, erasure, outbox, segments, watch};
 use crate::command::FORK_DEPTH_MAX;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
@@ -38,7 +38,7 @@ pub struct NewSegment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamChange {
     pub stream: StreamId,
-    /// The ends of the segments that go.
+    /// The ends of the segments and manifests that go. A manifest's objects then need [`recount_packed`].
     pub removed: Vec<SeqNum>,
     pub added: Vec<NewSegment>,
     pub fencing: Fencing,
@@ -57,16 +57,23 @@ pub struct ChannelEnd {
 
 pub fn change_stream(txn: &mut Txn<'_>, change: &StreamChange, now_ms: u64) -> Result<(), StoreError> {
     let mut stream = stream(txn, change.stream)?;
-    let applied = txn.row::<AppliedTable>(&())?.unwrap_or_default();
-    let index = applied.last.unwrap_or_default().index;
+    let (at, mut removed) = (at(txn, now_ms)?, 0);
     for end in &change.removed {
         let key = (stream.id, end - 1);
-        let Some(row) = txn.row::<Segments>(&key)?.and_then(ChainRow::into_segment) else {
-            let why = format_args!("no segment of stream {} ends at {end}", stream.id);
-            return Err(StoreError::corrupt("segments", why));
-        };
-        txn.remove::<Segments>(&key);
-        release(txn, row.object, row.place.bytes(), At { now_ms, index })?;
+        match txn.row::<Segments>(&key)? {
+            Some(ChainRow::Segment(row)) => {
+                txn.remove::<Segments>(&key);
+                release(txn, row.object, row.place.bytes(), at)?;
+                removed += 1;
+            }
+            Some(ChainRow::Index(row)) => {
+                chain::remove_manifest(txn, key, row.object, at)?;
+            }
+            None => {
+                let why = format_args!("no segment of stream {} ends at {end}", stream.id);
+                return Err(StoreError::corrupt("segments", why));
+            }
+        }
     }
     for new in &change.added {
         add(txn, stream.id, new, now_ms)?;
@@ -75,15 +82,31 @@ pub fn change_stream(txn: &mut Txn<'_>, change: &StreamChange, now_ms: u64) -> R
             stream.empty_since_ms = None;
         }
     }
-    segments::count(
-        txn,
-        &mut stream,
-        change.added.len() as u64,
-        change.removed.len() as u64,
-    )?;
+    segments::count(txn, &mut stream, change.added.len() as u64, removed)?;
     stream.fencing = std::mem::take(&mut stream.fencing).merge(change.fencing.clone());
     stream.trim = stream.trim.max(change.trim);
+    // The new objects may hold runs that no stream gets.
+    erasure::restart_scan(txn, at.index)?;
     write_dormant(txn, stream, now_ms)
+}
+
+/// Sets the number and the bytes of a live object's runs that the remaining manifests name.
+pub fn recount_packed(
+    txn: &mut Txn<'_>,
+    id: SegmentObjectId,
+    packed: (u64, u64),
+    now_ms: u64,
+) -> Result<(), StoreError> {
+    let row = txn
+        .row::<SegmentObjects>(&id)?
+        .ok_or_else(|| objects::no_row(&id))?;
+    objects::recount_packed(txn, id, row, packed, at(txn, now_ms)?)
+}
+
+fn at(txn: &Txn<'_>, now_ms: u64) -> Result<At, StoreError> {
+    let applied = txn.row::<AppliedTable>(&())?.unwrap_or_default();
+    let index = applied.last.unwrap_or_default().index;
+    Ok(At { now_ms, index })
 }
 
 fn add(txn: &mut Txn<'_>, stream: StreamId, new: &NewSegment, now_ms: u64) -> Result<(), StoreError> {

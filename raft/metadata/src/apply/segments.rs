@@ -8,7 +8,7 @@ use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 
 use super::objects::{At, release};
-use super::{Outcome, purge};
+use super::{Outcome, erasure, purge};
 use crate::command::{DROP_LIMIT_MAX, DropSegments, ExpireSegments, Response, SegmentsDropped};
 use crate::error::StoreError;
 use crate::record::StreamRecord;
@@ -171,14 +171,25 @@ pub fn note_empty(stream: &mut StreamRecord, now_ms: u64) {
     }
 }
 
-/// Keeps the list of streams whose first segment is completely below the trim point. Call it after any change of the
-/// trim point or of the first segment.
+/// Keeps the list of streams whose first segment is completely below the trim point, and marks the first row's object
+/// for erasure if it holds trimmed records. Call it after any change of the trim point or of the first segment.
 pub fn note_trimmed(txn: &mut Txn<'_>, stream: &StreamRecord) -> Result<(), StoreError> {
     // The trim point never moves back: a stream without one was never on the list.
     if stream.trim == 0 {
         return Ok(());
     }
-    let below = first_end(txn, stream.id)?.is_some_and(|end| end <= stream.trim);
+    let mut below = false;
+    if let Some((_, first)) = links(txn, stream.id, 0, 1)?
+        .pop()
+        .filter(|(_, row)| row.first_seq() < stream.trim)
+    {
+        let (object, end) = match first {
+            ChainRow::Segment(segment) => (segment.object, segment.place.end_seq),
+            ChainRow::Index(index) => (index.object, index.first_end),
+        };
+        erasure::mark(txn, object, None)?;
+        below = end <= stream.trim;
+    }
     let noted = txn.row::<TrimmedStreams>(&stream.id)?.is_some();
     match (below, noted) {
         (true, false) => txn.write::<TrimmedStreams>(&stream.id, &()),

@@ -8,12 +8,15 @@ use prost::Message;
 use super::{DecodeError, Proto, Row, from_proto};
 use crate::command::*;
 use crate::pb;
+use crate::record::erasure::{Erasure, ErasureScan};
 use crate::record::segment::{
     ChainRow, Death, IndexRow, ManifestNamesRow, PackedSegment, SegmentObjectRow, SegmentRow,
 };
 
 messages! {
     Death = pb::segment_object::Death { at_ms, log_index };
+    Erasure = pb::Erasure { clock_ms, due_before_ms, requested_ms, scan };
+    ErasureScan = pb::erasure::Scan { id, since_ms, last_object, last_stream };
     FlushedObject = pb::FlushedObject { part, len };
     ManifestNamesRow = pb::ChainIndex { stream, names };
     MergedRun = pb::commit_merge::Run { stream, part, appended_before_ms, sources } flatten place: RunPlace {
@@ -27,6 +30,8 @@ messages! {
 
 tuples! {
     (SegmentObjectId, SegmentObjectId) = pb::chain_index::Names { first, last };
+    u64 = pb::ErasureMark { at_ms };
+    () = pb::ErasureQueueEntry {};
 }
 
 enums! {

@@ -16,8 +16,8 @@ pub const PACK_SEGMENTS_MAX: u32 = 4096;
 /// [`super::CommitFlush`].
 ///
 /// Nothing is packed, and the manifest is dead from the start, if the rows do not match the checksum: some may have
-/// been trimmed, expired or compacted meanwhile. The same holds for rows that were in a manifest before, and for a
-/// stream that is deleting or gone.
+/// been trimmed, expired or compacted meanwhile. The same holds for rows that were unpacked to shorten the stream, and
+/// for a stream that is deleting or gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PackChain {
     pub channel: ChannelId,
@@ -49,13 +49,15 @@ pub struct UnpackChain {
     /// All of them, in order.
     pub segments: Vec<PackedSegment>,
     pub now_ms: u64,
+    /// The manifest need not be the first row, and its segments may be packed again.
+    pub for_erasure: bool,
 }
 
 /// Removes the manifest that is the first row of a deleting stream, together with its segments. For a manifest that
 /// cannot be read any more: nobody can say what to unpack, and nobody may read the stream.
 ///
 /// Objects that only the manifest named are orphans from then on, for the sweep to delete. Objects that other streams
-/// share still count the lost segments, and stay.
+/// share still count the lost segments, until erasure finds them.
 ///
 /// Refused while somebody may answer for the stream. Changes nothing if another row comes first.
 #[derive(Debug, Clone, PartialEq, Eq)]

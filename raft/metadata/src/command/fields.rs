@@ -4,9 +4,10 @@ use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
 use super::{
-    BeginImport, ChangeRoster, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, CreateWatch,
-    DeactivateStream, DeactivateStreams, EndImport, ForgetRevocation, IssueToken, MirrorAccount,
+    BeginImport, ChangeRoster, Command, CommitFlush, CommitMerge, CompleteMove, CreateBasin, CreateStream,
+    CreateWatch, DeactivateStream, DeactivateStreams, EndImport, ForgetRevocation, IssueToken, MirrorAccount,
     ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount, SetUptime,
+    UnpackChain,
 };
 use crate::version::{Feature, Version};
 
@@ -96,6 +97,18 @@ impl BeginImport {
 impl EndImport {
     pub fn fields_need(&self) -> Version {
         needed_if(Feature::DurableStreams, self.durable.is_some())
+    }
+}
+
+impl CommitMerge {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::Erasure, self.read_at_ms.is_some() || self.omits_trimmed)
+    }
+}
+
+impl UnpackChain {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::Erasure, self.for_erasure)
     }
 }
 

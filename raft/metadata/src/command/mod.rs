@@ -16,6 +16,7 @@ mod account;
 mod chain;
 mod churn;
 mod durable;
+mod erasure;
 mod fields;
 mod import;
 mod index;
@@ -49,6 +50,7 @@ pub use self::account::*;
 pub use self::chain::*;
 pub use self::churn::*;
 pub use self::durable::*;
+pub use self::erasure::*;
 pub use self::import::*;
 pub use self::index::*;
 pub use self::legacy::*;
@@ -189,9 +191,9 @@ commands! {
     ExpireSegments in Base => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
     ForgetObjects in Base => (), Response::Done => ();
     DeleteEmptyStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
-    CommitMerge in Base => Merged, Response::Merged(reply) => reply;
+    CommitMerge in Base and CommitMerge::fields_need => Merged, Response::Merged(reply) => reply;
     PackChain in Base => ChainPacked, Response::ChainPacked(reply) => reply;
-    UnpackChain in Base => ChainUnpacked, Response::ChainUnpacked(reply) => reply;
+    UnpackChain in Base and UnpackChain::fields_need => ChainUnpacked, Response::ChainUnpacked(reply) => reply;
     DropIndex in Base => (), Response::Done => ();
     // Although members of the first version do not know it: nobody proposes it before all members are of a later release.
     SetVersion in Base => (), Response::Done => ();
@@ -252,6 +254,9 @@ commands! {
     CloseReservation in Locations => (), Response::Done => ();
     ForgetRevocation in Locations and ForgetRevocation::fields_need => (), Response::Done => ();
     LeaveAccount in Locations => (), Response::Done => ();
+    AdvanceErasure in Erasure => (), Response::Done => ();
+    MarkForErasure in Erasure => (), Response::Done => ();
+    ReleaseObject in Erasure => (), Response::Done => ();
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();

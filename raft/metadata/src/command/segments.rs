@@ -158,6 +158,10 @@ pub struct CommitMerge {
     pub now_ms: u64,
     /// Whether the new segments get age marks for their older parts.
     pub marks: bool,
+    /// The [erasure clock](crate::record::erasure) before the sources were looked up.
+    pub read_at_ms: Option<u64>,
+    /// The runs leave out everything that was trimmed by then, so they inherit no older erasure mark.
+    pub omits_trimmed: bool,
 }
 
 /// Records of one stream that were copied from other objects.

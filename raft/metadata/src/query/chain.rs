@@ -50,6 +50,14 @@ impl ChainLink {
         }
     }
 
+    /// The end of its first segment; exclusive.
+    pub fn first_end(&self) -> SeqNum {
+        match self {
+            Self::Segment(segment) => segment.row.place.end_seq,
+            Self::Index(index) => index.row.first_end,
+        }
+    }
+
     pub fn first_timestamp(&self) -> Timestamp {
         match self {
             Self::Segment(segment) => segment.row.place.first_timestamp,
@@ -195,6 +203,28 @@ impl View<'_> {
             }
         }
         Ok(packable)
+    }
+
+    /// The link that holds this record.
+    pub fn link_at(&self, stream: StreamId, seq_num: SeqNum) -> Result<Option<ChainLink>, StoreError> {
+        let link = self.chain(stream, seq_num, 1)?.pop();
+        Ok(link.filter(|link| link.first_seq() <= seq_num))
+    }
+
+    /// The live manifest with this name. Reads its stream's links up to it.
+    pub fn manifest(&self, id: SegmentObjectId) -> Result<Option<ManifestRecord>, StoreError> {
+        let Some(names) = self.state.row::<Manifests>(&id)? else {
+            return Ok(None);
+        };
+        let mut from_seq = 0;
+        loop {
+            let links = self.chain(names.stream, from_seq, 0)?;
+            let Some(last) = links.last() else { return Ok(None) };
+            from_seq = last.end_seq();
+            if let Some(ChainLink::Index(record)) = links.into_iter().find(|link| link.object() == id) {
+                return Ok(Some(record));
+            }
+        }
     }
 
     /// The first `limit` manifests after `after`, in order of their names. A limit of 0 or above 1000 means 1000.

@@ -2,6 +2,7 @@
 
 mod account;
 mod chain;
+mod erasure;
 mod index;
 mod index_check;
 mod inventory;
@@ -53,7 +54,7 @@ pub struct Page<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeletingStream {
     /// Of its mark.
-    log_index: u64,
+    pub log_index: u64,
     pub stream: StreamId,
 }
 

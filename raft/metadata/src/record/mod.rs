@@ -3,6 +3,7 @@
 pub mod account;
 mod durable;
 mod ensure;
+pub mod erasure;
 mod import;
 pub mod index;
 mod phase;

@@ -8,7 +8,7 @@
 
 use millrace_api::id::StreamId;
 use millrace_api::position::{SeqNum, Timestamp};
-use millrace_api::segment::{AgeMark, SegmentObjectId};
+use millrace_api::segment::{AgeMark, SegmentObjectId, SegmentOrigin, object_len};
 pub use millrace_api::segment::{PackedSegment, SegmentRow};
 
 /// A row of a stream: a segment or a manifest. The rows tile the stream. The key of a row says where it ends.
@@ -162,6 +162,13 @@ pub struct SegmentObjectRecord {
     pub committed_at_ms: u64,
     /// Since when no segment names it, and its bytes are to be deleted.
     pub dead_at_ms: Option<u64>,
+}
+
+impl SegmentObjectRecord {
+    /// Whether it holds runs that it no longer counts.
+    pub fn has_dead_runs(&self) -> bool {
+        self.object.origin != SegmentOrigin::Index && self.len > object_len(self.live_runs, self.live_bytes)
+    }
 }
 
 impl SegmentObjectRow {

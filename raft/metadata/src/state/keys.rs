@@ -23,6 +23,9 @@
 /// | | `usage_reports/`, node u64 | `UsageReports` |
 /// | | `audit_run/`, node u64 | `AuditRun` |
 /// | | `declared_settings/`, node u64 | `DeclaredSettings` |
+/// | | `erasure` | `Erasure` |
+/// | | `erasure/m`, object | `ErasureMark` |
+/// | | `erasure/q`, time in ms u64, object | `ErasureQueueEntry` |
 /// | | `stream_index_progress` | `StreamIndexProgress` |
 /// | | `stream_index/s`, stream id u128 | `StreamSummary` |
 /// | | `stream_index/d`, time in ms u64, stream id u128 | `StreamIndexEntry`: retention or delete-on-empty is due then |

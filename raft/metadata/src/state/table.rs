@@ -10,6 +10,7 @@ use crate::codec::{DecodeError, Name, Row, strictly};
 use crate::error::StoreError;
 use crate::pb;
 use crate::record::account::{Account, AccountChange, DirectoryEntry, LocalRevocation, Unreported};
+use crate::record::erasure::{Erasure, ErasureMark};
 use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
 use crate::record::prefix_tree::{PrefixNode, Tree};
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
@@ -642,6 +643,41 @@ table! {
     key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
         bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
     row pb::BasinBytes;
+}
+
+/// The prefix of all rows about [erasure].
+pub const ERASURE: &[u8] = b"erasure";
+
+impl ErasureMarks {
+    pub const PREFIX: &[u8] = b"erasure/m";
+}
+impl ErasureQueue {
+    pub const PREFIX: &[u8] = b"erasure/q";
+
+    /// The prefix of the marks with this time.
+    pub fn at(ms: u64) -> Vec<u8> {
+        [Self::PREFIX, &ms.to_be_bytes()].concat()
+    }
+}
+
+table! {
+    ErasureTable in System: () => Erasure;
+    key () => ERASURE.to_vec(), _bytes => Ok(());
+    row pb::Erasure;
+}
+table! {
+    ErasureMarks in System: SegmentObjectId => u64;
+    key object => [Self::PREFIX, &object_key(object)].concat(), bytes => object_at(behind(Self::PREFIX, bytes)?, 0);
+    row pb::ErasureMark;
+}
+table! {
+    ErasureQueue in System: ErasureMark => ();
+    key mark => [Self::at(mark.at_ms), object_key(&mark.object)].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            Ok(ErasureMark { at_ms: u64::from_be_bytes(number(key, 0)?), object: object_at(key, 8)? })
+        };
+    row pb::ErasureQueueEntry;
 }
 
 /// What the keys of all rows about watches begin with.

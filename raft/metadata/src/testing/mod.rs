@@ -2,6 +2,7 @@
 
 pub mod churn;
 pub mod durable;
+pub mod erasure;
 pub mod harness;
 pub mod import;
 pub mod index;

@@ -234,7 +234,7 @@ pub fn command() -> BoxedStrategy<Command> {
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
         5 => random_offers::commands(), 4 => super::churn::commands(), 2 => super::random_index::commands(),
-        4 => random_durable::commands(), 2 => super::watch::commands()
+        4 => random_durable::commands(), 2 => super::watch::commands(), 2 => super::erasure::commands()
     ]
     .boxed()
 }
@@ -331,6 +331,8 @@ fn leave_out_later(version: Version, command: &mut Command) {
             (c.class_name, c.change.stream_cipher) = (None, Patch::Keep);
         }
         Command::CreateStream(c) => c.class_name = None,
+        Command::CommitMerge(c) => (c.read_at_ms, c.omits_trimmed) = (None, false),
+        Command::UnpackChain(c) => c.for_erasure = false,
         Command::ReconfigureStream(c) => (c.class_name, c.now_ms) = (None, None),
         Command::DeactivateStream(c) => c.fencing.closed_at = None,
         Command::CommitFlush(c) => {
@@ -351,6 +353,9 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::DeleteDueStreams(_)
         | Command::CloseStreamlets(_)
         | Command::MarkSorted(_)
+        | Command::AdvanceErasure(_)
+        | Command::MarkForErasure(_)
+        | Command::ReleaseObject(_)
         | Command::CreateWatch(_)
         | Command::SetAccount(_)
         | Command::ChangeRoster(_)
@@ -424,6 +429,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
     random_durable::steer(view, &mut command);
     random_offers::steer(view, &mut command);
     super::churn::steer(view, &mut command);
+    super::erasure::steer(view, &model.written, &mut command);
     let open = |stream| view.stream_by_id(stream).unwrap().and_then(|stream| stream.open);
     let channel = |channel| view.channel(channel).unwrap();
     match &mut command {
@@ -601,6 +607,7 @@ pub fn check(model: &Model) -> Seen {
     super::random_index::check(state);
     super::watch::check(state);
     let frames = random_moves::check(state, &streams);
+    super::erasure::check(state, &model.written);
     let stored = random_segments::check(state, &model.written, &streams);
     Seen {
         streams,

@@ -178,12 +178,13 @@ pub fn flushing() -> BoxedStrategy<Command> {
         2 => (place, objects(), proptest::collection::vec(merged_run(), 0..3), 0u64..100).prop_map(
             |((channel, epoch, merge_seq), objects, runs, now_ms)| {
                 let marks = now_ms % 16 > 0;
-                CommitMerge { channel, epoch, merge_seq, objects, runs, now_ms, marks }.into()
+                let (read_at_ms, omits_trimmed) = (marks.then_some(now_ms), now_ms % 3 == 0);
+                CommitMerge { channel, epoch, merge_seq, objects, runs, now_ms, marks, read_at_ms, omits_trimmed }.into()
             }
         ),
         3 => packing(),
         2 => (stream.clone(), object(), proptest::collection::vec(packed_segment(), 0..3), 0u64..100).prop_map(
-            |(stream, index, segments, now_ms)| UnpackChain { stream, index, segments, now_ms }.into()
+            |(stream, index, segments, now_ms)| UnpackChain { stream, index, segments, now_ms, for_erasure: now_ms % 2 == 0 }.into()
         ),
         3 => step.clone().prop_map(|(stream, limit, now_ms)| DropSegments { stream, limit, now_ms }.into()),
         2 => step.prop_map(|(stream, limit, before)| {
@@ -364,7 +365,13 @@ fn steer_pack(view: View<'_>, written: &mut Written, c: &mut PackChain) {
 }
 
 fn steer_unpack(view: View<'_>, written: &Written, c: &mut UnpackChain) {
-    let first = |id: &StreamId| view.chain(*id, 0, 1).unwrap().remove(0);
+    let first = |id: &StreamId| {
+        let links = view.chain(*id, 0, 0).unwrap();
+        let last = links
+            .iter()
+            .rfind(|link| c.for_erasure && link.segment().is_none());
+        last.unwrap_or(&links[0]).clone()
+    };
     let mut streams = with_segments(view);
     streams.retain(|id| first(id).segment().is_none());
     if streams.is_empty() {

@@ -9,7 +9,7 @@ use crate::state::table::{Segments, Streams};
 use crate::state::txn::Txn;
 use crate::testing::harness::*;
 
-fn index(seq: u64) -> SegmentObjectId {
+pub fn index(seq: u64) -> SegmentObjectId {
     SegmentObjectId {
         origin: SegmentOrigin::Index,
         ..flushed_object(seq)
@@ -63,6 +63,7 @@ pub fn unpack_of(id: u128, seq: u64, segments: Vec<PackedSegment>) -> UnpackChai
         index: index(seq),
         segments,
         now_ms: 9500,
+        for_erasure: false,
     }
 }
 

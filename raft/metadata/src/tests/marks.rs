@@ -61,6 +61,8 @@ fn merge_of(model: &Model, merged: &[SegmentRecord], now_ms: u64) -> CommitMerge
         runs: vec![run],
         now_ms,
         marks: true,
+        read_at_ms: None,
+        omits_trimmed: false,
     }
 }
 

@@ -5,7 +5,7 @@ use crate::command::*;
 use crate::refused::Refused;
 use crate::testing::harness::*;
 
-fn merged_object(seq: u64) -> SegmentObjectId {
+pub fn merged_object(seq: u64) -> SegmentObjectId {
     SegmentObjectId {
         origin: SegmentOrigin::Merge,
         ..flushed_object(seq)
@@ -23,7 +23,7 @@ fn three() -> Model {
 }
 
 /// A run over the segments of flushes `first..=last`.
-fn run(id: u128, first: u64, last: u64) -> MergedRun {
+pub fn run(id: u128, first: u64, last: u64) -> MergedRun {
     let (first_seq, end_seq) = (5 * (first - 1), 5 * last);
     MergedRun {
         stream: StreamId(id),
@@ -46,7 +46,7 @@ fn run(id: u128, first: u64, last: u64) -> MergedRun {
     }
 }
 
-fn merge(model: &Model, runs: Vec<MergedRun>) -> CommitMerge {
+pub fn merge(model: &Model, runs: Vec<MergedRun>) -> CommitMerge {
     let channel = model.view().channel(CHANNEL).unwrap().unwrap();
     CommitMerge {
         channel: CHANNEL,
@@ -56,6 +56,8 @@ fn merge(model: &Model, runs: Vec<MergedRun>) -> CommitMerge {
         runs,
         now_ms: 6000,
         marks: true,
+        read_at_ms: None,
+        omits_trimmed: false,
     }
 }
 

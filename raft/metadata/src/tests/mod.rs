@@ -6,6 +6,7 @@ mod chain;
 mod channels;
 mod churn;
 mod durable;
+mod erasure;
 mod flush;
 mod frontends;
 mod import;

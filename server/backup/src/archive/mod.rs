@@ -16,7 +16,7 @@ use futures::stream::{self, StreamExt};
 use millrace_api::id::NodeId;
 use millrace_metadata::version::Version;
 use millrace_raft::group::Blocking;
-use millrace_wal::{Payload, Proof, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{Payload, Proof, ReadRange, StoreError, Use, ZoneStore};
 
 pub use self::draft::{Draft, StoredRows};
 pub use self::error::ArchiveError;
@@ -82,6 +82,19 @@ pub(super) enum Outcome {
 }
 
 impl Archive {
+    /// Opens a target read-only, and lists it.
+    pub async fn list_at(
+        url: String,
+        env: &Env,
+    ) -> Result<Listing, Box<dyn std::error::Error + Send + Sync>> {
+        let stores = env.stores.clone();
+        let opened = env
+            .blocking
+            .run(move || Ok(stores.open_backup(&url, Use::ReadOnly)));
+        let archive = Self::new(opened.await??, env);
+        Ok(archive.list().await?)
+    }
+
     pub fn new(store: Arc<dyn ZoneStore>, env: &Env) -> Self {
         Self {
             store,

@@ -8,7 +8,7 @@
 //! | open streams | dormant at their flushed tail, with all writers forgotten |
 //! | dead objects | none: a backup does not have them |
 //! | account | detached, and without its secret |
-//! | stream index | none: the new cell builds it again |
+//! | stream index, erasure marks | none: the new cell builds them again |
 //! | prefixes and outboxes of watches | none: each watch is registered again, with a new epoch |
 //!
 //! Deletions, imports and the log index stay as they are, and the new cell continues them.
@@ -62,6 +62,7 @@ const KEPT: &[&[u8]] = &[
     StoredUsage::PREFIX,
 ];
 const DROPPED: &[&[u8]] = &[
+    table::ERASURE,
     table::WATCH,
     table::UPTIME,
     table::USAGE_REPORTS,

@@ -240,6 +240,14 @@ pub static LIMITS_DIFFER: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// Removed records are still stored after `erase-within`.
+pub static ERASURE_OVERDUE: Rule = rule(
+    "erasure_overdue",
+    Level::ERROR,
+    10,
+    Unready::Never,
+    Status::Remark,
+);
 /// The last scheduled backup failed, or the prune after it.
 pub static BACKUP_FAILING: Rule = rule("backup_failing", Level::ERROR, 0, Unready::Never, Status::Remark);
 /// The leader does not name this dedicated cache to nodes.
@@ -263,7 +271,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 41] = [
+pub static RULES: [&Rule; 42] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -300,6 +308,7 @@ pub static RULES: [&Rule; 41] = [
     &LIMITS_DIFFER,
     &SECURITY_DIFFERS,
     &SETTINGS_DIFFER,
+    &ERASURE_OVERDUE,
     &BACKUP_FAILING,
     &CACHE_UNUSED,
     &CACHE_STORE_UNUSABLE,

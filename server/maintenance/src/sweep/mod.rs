@@ -6,7 +6,8 @@
 //!
 //! - A segment object is an orphan if no row and no manifest names it, and its epoch is over or its number was
 //!   committed.
-//! - A chunk is an orphan below the checkpoint of its channel, unless it is a seal: seals stay for ever.
+//! - A chunk is an orphan below the checkpoint of its channel, or beyond the end of a flushed epoch, unless it is a seal:
+//!   seals stay for ever.
 //! - Everything else is reported and left alone: keys of another shape, of unknown channels, of epochs to come.
 //!
 //! [`run`] is a sweep for an operator. The background task is [`crate::sweeps`].
@@ -18,7 +19,9 @@ pub mod run;
 mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
+use futures::future::join_all;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, FlushSeq};
@@ -27,7 +30,7 @@ use millrace_raft::error::MetaError;
 use millrace_server_channel::claims::ClaimError;
 use millrace_server_stores::cell::{Area, Cell, ObjectPath};
 use millrace_wal::format::{CHUNK_HEADER_LEN, decode_header};
-use millrace_wal::{ChunkId, Claimed, Proof, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{ChunkId, Claimed, Proof, ReadRange, StoreError, ZoneStore, with_timeout};
 
 use self::judge::{ByKey, Judge};
 use self::packed::Suspects;
@@ -39,6 +42,8 @@ pub use self::judge::{Orphan, Remark, Unknown};
 const PAGE: usize = if cfg!(test) { 4 } else { 1000 };
 /// Headers that are read, and objects that are removed, at a time.
 const AT_A_TIME: usize = 8;
+/// A store goes on after this time, so a later call can succeed.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A walk over all stores of a cell, a page at a time. If a step fails or is dropped, the next one does the same page
 /// again.
@@ -253,6 +258,16 @@ pub fn remove(
             (place, removed)
         })
         .buffer_unordered(AT_A_TIME)
+}
+
+/// Has every store remove the bytes of deleted objects from its files. Returns the numbers of those that failed. Needs
+/// cluster version 6.
+pub async fn erase_deleted(cell: &Cell) -> Vec<(u32, StoreError)> {
+    let stores = cell.zones().map(|(number, zone)| async move {
+        let erased = with_timeout(ERASE_TIMEOUT, zone.store.erase_deleted()).await;
+        erased.err().map(|error| (number, error))
+    });
+    join_all(stores).await.into_iter().flatten().collect()
 }
 
 impl Scope {

@@ -26,6 +26,7 @@ mod cache;
 mod cluster;
 mod cors;
 mod durable;
+mod erasure;
 mod express;
 mod given;
 mod memory;
@@ -38,6 +39,7 @@ mod traces;
 pub use self::auth::{AuthConfig, AuthMode, RootToken};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{parse_peers, tls_files};
+pub use self::erasure::EraseWithin;
 pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit, parse_memory};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
@@ -422,7 +424,8 @@ pub struct Settings {
 
     /// Maximum Raft election timeout; a leader crash is detected within this time [default: 3s]
     ///
-    /// The minimum election timeout is half of this value, and the heartbeat interval a tenth. Lower it only
+    /// The minimum election timeout is half of this value, and the heartbeat interval a tenth. A round trip
+    /// between voters must take less than that interval, or the cluster stops serving. Lower it only
     /// on machines with stable latency, and only while all nodes are stopped. Must be the same on every node.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_ELECTION_TIMEOUT",
           value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
@@ -689,6 +692,14 @@ pub struct Settings {
           value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub housekeeping_interval: Option<Duration>,
+
+    /// Time within which deleted, trimmed and expired records leave the stores, or `never` [default: 30d]
+    ///
+    /// Live records that share an object with them are copied, at most once in about three quarters of this time.
+    /// So a short time costs more requests and larger backups. A cluster uses the shortest value of its voters.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_ERASE_WITHIN", help_heading = "Background work",
+          hide_short_help = true)]
+    pub erase_within: Option<EraseWithin>,
 
     /// How often the store is scanned for orphaned objects [default: 1h]
     ///
@@ -965,6 +976,8 @@ pub struct NodeConfig {
     pub index: IndexPace,
     pub chain_rows: usize,
     pub sweep_interval: Duration,
+    /// As it was set: see [`Self::erasure`].
+    pub erase_within: Option<Duration>,
     pub idle_timeout: Duration,
     pub deletion_grace: Duration,
     pub finalize_after: FinalizeAfter,
@@ -1134,6 +1147,7 @@ impl NodeConfig {
             index: IndexPace::default(),
             chain_rows: chain_rows(settings.chain_rows)?,
             sweep_interval: settings.sweep_interval.unwrap_or(Duration::from_secs(3600)),
+            erase_within: settings.erase_within.map(|it| it.0),
             idle_timeout: settings.idle_timeout.unwrap_or(Duration::from_secs(60)),
             deletion_grace: settings.deletion_grace.unwrap_or(Duration::from_secs(10)),
             finalize_after: settings.finalize_after.unwrap_or_default(),
@@ -1147,6 +1161,7 @@ impl NodeConfig {
             express,
         };
         backup::check(&config)?;
+        erasure::check(&config)?;
         check_strict_linger(&config)?;
         cache::finish(&mut config)?;
         if has_local_pages {

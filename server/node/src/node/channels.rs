@@ -42,6 +42,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::service::AdminParts;
+use crate::admin::service::erase::Erasure;
 use crate::admin::service::maintenance::Maintenance;
 use crate::config::NodeConfig;
 use crate::node::membership::{Member, Membership};
@@ -159,6 +160,12 @@ impl Components<'_> {
                 self.storage.claims.clone(),
                 self.context.config.trims.readers,
             ),
+            erasure: Erasure {
+                status: self.erasure.clone(),
+                ttls: self.frontend.ttls.clone(),
+                backup_url: self.context.config.backup.as_ref().map(|it| it.url.clone()),
+                env: self.context.env.clone(),
+            },
             express: self.stores.express.clone(),
             channels: self.context.channels.clone(),
             moves,

@@ -16,6 +16,7 @@ use millrace_server_base::traces::Tracer;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::peer::channels::Channels;
+use millrace_server_maintenance::erasure::status::ErasureStatus;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_service::audit::Audit;
 use millrace_server_service::clusters::Clusters;
@@ -63,6 +64,7 @@ pub(super) struct Components<'a> {
     pub usage: Usage,
     pub watch_stats: WatchStats,
     pub backups: Backups,
+    pub erasure: ErasureStatus,
     pub runner: TaskRunner,
 }
 
@@ -128,6 +130,15 @@ impl<'a> Components<'a> {
             usage,
             watch_stats: WatchStats::default(),
             backups,
+            erasure: ErasureStatus {
+                meta: meta.clone(),
+                clock: context.clock.clone(),
+                settings: context.shared_settings.clone(),
+                own: config.erasure(),
+                holds: context.holds.clone(),
+                tasks: context.runner.clone(),
+                rewritten: Default::default(),
+            },
             runner: context.runner.clone(),
         })
     }

@@ -34,6 +34,7 @@ impl Components<'_> {
         let mut registry = Registry::default();
         metrics::register(context, &mut registry);
         self.runner.register(&mut registry);
+        self.erasure.register(&mut registry);
         metered.stored.register(&mut registry);
         metered.indexing.register(&mut registry);
         context.channels.register(&mut registry);
@@ -84,6 +85,7 @@ impl Components<'_> {
             space: context.space.clone(),
             limits: frontend.limits().clone(),
             backups: self.backups.clone(),
+            erasure: self.erasure.clone(),
             watches: self.watch_stats.clone(),
             clusters: context.clusters.clone(),
             tasks: self.runner.clone(),

@@ -20,6 +20,7 @@ pub(super) fn new(config: &NodeConfig, init_text: Option<&str>, meta: Meta) -> S
     SharedSettings::new(meta, config.cluster.is_some(), |setting| match setting {
         Setting::BackupKeep => config.backup.as_ref().map(|schedule| millis(schedule.keep)),
         Setting::AuditRetention => config.audit_retention.map(millis),
+        Setting::EraseWithin => Some(millis(config.erasure().within)),
         Setting::InitFile => init_text.map(|text| digest(text.as_bytes())),
         Setting::DeletionGrace => Some(millis(config.deletion_grace)),
         Setting::ReaderGrace => Some(millis(config.trims.readers)),

@@ -9,6 +9,8 @@ use millrace_server_channel::gc::GarbageCollector;
 use millrace_server_maintenance::chunks::FlushedChunks;
 use millrace_server_maintenance::compaction::Compaction;
 use millrace_server_maintenance::deletion::Deletion;
+use millrace_server_maintenance::erasure::ErasureTask;
+use millrace_server_maintenance::erasure::rewrite::Eraser;
 use millrace_server_maintenance::index::Indexing;
 use millrace_server_maintenance::objects::DeadObjects;
 use millrace_server_maintenance::pack::Packing;
@@ -149,7 +151,7 @@ impl Components<'_> {
         reports
     }
 
-    /// Retention, compaction, manifests.
+    /// Retention, compaction, erasure, manifests.
     fn keep_streams_short(&self, tasks: &mut JoinSet<()>) {
         let (context, config, channels) = (self.context, &self.context.config, &self.context.channels);
         let interval = config.housekeeping_interval;
@@ -184,7 +186,15 @@ impl Components<'_> {
             cache: self.storage.cache.clone(),
             small_bytes,
         };
-        let compaction = Compaction::new(channels.clone(), compactor, trimmed, interval);
+        let erasure = ErasureTask {
+            status: self.erasure.clone(),
+            compactor: compactor.clone(),
+            chains: self.chains(),
+        };
+        self.runner.spawn(tasks, erasure);
+        let (grace, rewritten) = (config.longest_trim_grace(), self.erasure.rewritten.clone());
+        let eraser = Eraser::new(compactor.clone(), self.chains(), grace, interval, rewritten);
+        let compaction = Compaction::new(channels.clone(), compactor, trimmed, eraser, interval);
         self.runner.spawn(tasks, self.rewriting(compaction));
         let chains = self.chains();
         let packing = Packing::new(

@@ -36,6 +36,7 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     warnings.extend(config.own_places().check_permanent().unwrap_or_default());
     warnings.extend(backup_directory(config));
     warnings.extend(backup_history(config));
+    warnings.extend(config.erasure_warning());
     if !requires_tokens {
         warnings.extend(unused_token_settings(config));
     }

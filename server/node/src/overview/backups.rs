@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use millrace_api::json::Rfc3339;
 use millrace_server_backup::Schedule;
-use millrace_server_backup::archive::{Archive, Listing};
+use millrace_server_backup::archive::Archive;
 use millrace_server_backup::format::Manifest;
 use millrace_server_base::env::Env;
 use millrace_server_stores::redacted;
-use millrace_wal::Use;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -47,7 +46,7 @@ impl BackupList {
         if self.task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
             let (schedule, latest, env) = (self.schedule.clone(), self.latest.clone(), env.clone());
             self.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                let listed = list(schedule.url, env).await;
+                let listed = Archive::list_at(schedule.url, &env).await;
                 latest.send_modify(|backups| match listed {
                     Ok(listing) => {
                         backups.recent = Some(listing.backups.iter().rev().take(SHOWN).map(shown).collect());
@@ -60,15 +59,6 @@ impl BackupList {
         }
         self.latest.borrow().clone()
     }
-}
-
-async fn list(url: String, env: Env) -> anyhow::Result<Listing> {
-    let stores = env.stores.clone();
-    let opened = env
-        .blocking
-        .run(move || Ok(stores.open_backup(&url, Use::ReadOnly)));
-    let archive = Archive::new(opened.await??, &env);
-    Ok(archive.list().await?)
 }
 
 fn shown(manifest: &Manifest) -> Backup {

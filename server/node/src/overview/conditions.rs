@@ -138,6 +138,7 @@ fn remedy(name: &str) -> &'static str {
         "clock_off" => "Correct the machine's clock, and check its time synchronization.",
         "limits_invalid" => "Correct the limits file before the node's next start.",
         "limits_differ" => "Give every node the same limits file.",
+        "erasure_overdue" => "Remove the obstacle, then run `millrace storage erase`.",
         "settings_differ" => "Give every voter the same settings, and restart those that change.",
         "security_differs" => {
             "Compare the settings with `millrace cluster security`, and correct the node's."

@@ -10,7 +10,7 @@ use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::query::{ChainLink, SegmentRecord};
 use millrace_wal::segment::{SegmentFooter, SegmentSuffix};
-use millrace_wal::{FormatError, Frame, ReadRange};
+use millrace_wal::{FormatError, Frame, ReadRange, StoreError, ZoneStore};
 
 use super::choose::JOINED_RUNS_MAX;
 use super::{Compactor, MergeError};
@@ -165,6 +165,7 @@ impl Compactor {
                 let from = (place.offset - start) as usize;
                 let to = from + place.frames_len as usize;
                 if bytes.len() < to {
+                    self.log_damage(segment);
                     return Err(FormatError::Truncated {
                         need: to as u64,
                         have: bytes.len() as u64,
@@ -176,15 +177,32 @@ impl Compactor {
                 } else {
                     bytes.slice(from..to)
                 };
-                Ok(((object, place.offset), frames(run)?))
+                Ok((
+                    (object, place.offset),
+                    frames(run).inspect_err(|_| self.log_damage(segment))?,
+                ))
             });
             runs.collect::<Result<Vec<_>, _>>()
         };
         let key = object.to_string();
         let read = read_checked(&*self.to.store, &key, ReadRange::Range(start..end), all).await;
+        if let Ok(None) = read {
+            near.iter().for_each(|segment| self.log_damage(segment));
+        }
         let read = read.map_err(|cause| MergeError::Unread { object, cause })?;
         read.ok_or(MergeError::Missing(object))?
             .map_err(|cause| MergeError::Corrupt { object, cause })
+    }
+
+    /// Errors reach `/readyz`, which needs no token, so only the log has the names.
+    fn log_damage(&self, segment: &SegmentRecord) {
+        let (state, row) = (self.meta.state(), &segment.row);
+        if let Ok(Some(stream)) = state.stream_by_id(segment.stream)
+            && let Ok(Some(basin)) = state.basin_by_id(stream.basin)
+        {
+            tracing::warn!(object = %row.object, basin = %basin.name, stream = %stream.name,
+                records = ?row.place.first_seq..row.place.end_seq, "a copy of these records is damaged or missing");
+        }
     }
 
     /// The segment that this run is, if the metadata still name it.
@@ -214,21 +232,37 @@ impl Compactor {
         stream::iter(objects.to_vec()).map(read).buffered(READS).boxed()
     }
 
-    pub(super) async fn footer(&self, object: SegmentObjectId) -> Result<SegmentFooter, MergeError> {
-        let key = object.to_string();
-        let mut suffix_len = FOOTER_SUFFIX;
-        loop {
-            let range = ReadRange::Suffix(suffix_len);
-            let decoded = read_checked(&*self.to.store, &key, range, |suffix| {
-                SegmentFooter::decode(&suffix)
-            })
-            .await;
-            let decoded = decoded.map_err(|cause| MergeError::Unread { object, cause })?;
-            let decoded = decoded.ok_or(MergeError::Missing(object))?;
-            match decoded.map_err(|cause| MergeError::Corrupt { object, cause })? {
-                SegmentSuffix::Whole(footer) => return Ok(footer),
-                SegmentSuffix::Longer { suffix_len: whole } => suffix_len = whole,
+    pub async fn footer(&self, object: SegmentObjectId) -> Result<SegmentFooter, MergeError> {
+        let read = read_footer(&*self.to.store, object).await;
+        let read = read.map_err(|cause| MergeError::Unread { object, cause })?;
+        read.ok_or(MergeError::Missing(object))?
+            .map_err(|cause| MergeError::Corrupt { object, cause })
+    }
+}
+
+/// `None` if the object is missing.
+pub async fn read_footer(
+    store: &dyn ZoneStore,
+    object: SegmentObjectId,
+) -> Result<Option<Result<SegmentFooter, FormatError>>, StoreError> {
+    let (key, mut suffix_len) = (object.to_string(), FOOTER_SUFFIX);
+    let decode = |suffix: Bytes| match SegmentFooter::decode(&suffix)? {
+        SegmentSuffix::Whole(footer) if footer.id != object => {
+            Err(FormatError::Mismatch { what: "object name" })
+        }
+        decoded => Ok(decoded),
+    };
+    loop {
+        match read_checked(store, &key, ReadRange::Suffix(suffix_len), decode).await? {
+            Some(Ok(SegmentSuffix::Longer { suffix_len: whole })) if whole > suffix_len => suffix_len = whole,
+            Some(Ok(SegmentSuffix::Longer { .. })) => {
+                return Ok(Some(Err(FormatError::Mismatch {
+                    what: "footer length",
+                })));
             }
+            Some(Ok(SegmentSuffix::Whole(footer))) => return Ok(Some(Ok(footer))),
+            Some(Err(error)) => return Ok(Some(Err(error))),
+            None => return Ok(None),
         }
     }
 }

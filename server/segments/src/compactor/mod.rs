@@ -16,6 +16,7 @@
 
 pub mod by_stream;
 pub mod choose;
+mod erase;
 pub mod interleaved;
 mod live;
 pub mod trimmed;
@@ -35,6 +36,7 @@ use tracing::info_span;
 
 use self::by_stream::Walk;
 use self::live::Group;
+pub use self::live::read_footer;
 use crate::SegmentTarget;
 use crate::cache::PageCache;
 
@@ -62,6 +64,8 @@ pub struct MergeName {
     pub epoch: Epoch,
     pub seq: FlushSeq,
     pub attempt: u32,
+    /// See [`CommitMerge::read_at_ms`].
+    pub read_at_ms: Option<u64>,
 }
 
 /// The result of one compaction.
@@ -92,7 +96,7 @@ pub enum MergeError {
     },
     #[error("segment object {0} is missing")]
     Missing(SegmentObjectId),
-    #[error("disk full: no space for {0} bytes of new segment objects")]
+    #[error("disk full: no space for {0} bytes of new segment objects beside half of disk-reserve")]
     NoRoom(u64),
 }
 
@@ -170,7 +174,16 @@ impl Compactor {
     }
 
     /// Has the new objects take the place of the segments that were copied.
-    async fn commit(&self, name: MergeName, (built, runs): Built) -> Result<Written, MergeError> {
+    async fn commit(&self, name: MergeName, built: Built) -> Result<Written, MergeError> {
+        self.propose(self.command(name, built)).await
+    }
+
+    /// Uses up the name's number, so that the objects of failed attempts become orphans.
+    pub async fn commit_nothing(&self, name: MergeName) -> Result<(), MergeError> {
+        self.commit(name, Built::default()).await.map(drop)
+    }
+
+    fn command(&self, name: MergeName, (built, runs): Built) -> CommitMerge {
         let MergeName {
             channel,
             epoch,
@@ -181,7 +194,7 @@ impl Compactor {
             part: object.id.part,
             len: object.payload.len(),
         });
-        let command = CommitMerge {
+        CommitMerge {
             channel,
             epoch,
             merge_seq,
@@ -189,15 +202,22 @@ impl Compactor {
             runs,
             now_ms: self.env.now_ms(),
             marks: true,
-        };
+            read_at_ms: name.read_at_ms,
+            omits_trimmed: false,
+        }
+    }
+
+    async fn propose(&self, command: CommitMerge) -> Result<Written, MergeError> {
+        let (channel, objects) = (command.channel, command.objects.len());
+        let bytes = command.objects.iter().map(|object| object.len).sum();
         let merged = self
             .meta
             .propose(command)
             .traced(info_span!(target: WORK, "commit"))
             .await?;
-        tracing::debug!(%channel, objects = built.len(), replaced = merged.replaced, "merged segments");
+        tracing::debug!(%channel, objects, replaced = merged.replaced, "merged segments");
         Ok(Written {
-            bytes: built.iter().map(|object| object.payload.len()).sum(),
+            bytes,
             replaced: merged.replaced,
         })
     }

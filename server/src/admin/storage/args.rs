@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::admin::reach::ReachArgs;
 
-/// Check a store; inspect, verify, clean up and repair stored data
+/// Check a store; inspect, verify, clean up, erase and repair stored data
 ///
 /// `verify` and `sweep` scan everything that a cluster or a standalone node has stored. A running node does
 /// the work and reports progress; select it and connect to it with the same options as for
@@ -94,6 +94,16 @@ pub enum StorageCommand {
         #[command(flatten)]
         source: Source,
     },
+    /// Erase deleted, trimmed and expired records now
+    ///
+    /// Does at once what nodes do within --erase-within: rewrites the objects that hold such records, deletes them,
+    /// and sweeps every store. Needs a running node. Takes a few minutes with the default settings, because reads in
+    /// progress get time to finish.
+    ///
+    /// Exits with status 0 only if no record that was removed before the command is left in any store. Otherwise
+    /// prints the obstacle, and can be repeated. Lists all earlier backups in the node's --backup target, which may
+    /// hold such records, and does not change them.
+    Erase(ReachArgs),
     /// Repair a standalone node that cannot start because its log or unflushed chunks are damaged or missing
     ///
     /// Without --accept-data-loss, only prints the damage and what a repair would lose, and exits with status

@@ -2,6 +2,7 @@
 
 pub mod args;
 mod check;
+mod erase;
 mod print;
 mod repair;
 mod source;
@@ -55,6 +56,7 @@ pub async fn run(args: StorageArgs, env: Env) -> anyhow::Result<bool> {
             worker.close().await;
             done
         }
+        StorageCommand::Erase(reach) => erase::run(&reach, env).await,
         StorageCommand::Repair(args) => repair::run(args, env).await,
     }
 }

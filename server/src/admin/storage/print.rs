@@ -47,7 +47,7 @@ impl Printer {
     }
 }
 
-fn bar(progress: &pb::Progress) -> String {
+pub fn bar(progress: &pb::Progress) -> String {
     let pb::Progress { what, done, total } = progress;
     match total {
         Some(total) if *total > 0 => {

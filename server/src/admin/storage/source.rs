@@ -134,7 +134,7 @@ fn said(status: Status) -> anyhow::Error {
     anyhow::Error::msg(status.message().to_owned())
 }
 
-fn refused(address: &str, error: &CallError) -> anyhow::Error {
+pub(super) fn refused(address: &str, error: &CallError) -> anyhow::Error {
     anyhow::anyhow!("{address}: {error}")
 }
 

@@ -63,14 +63,14 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// The file below a directory that has this text, and where.
-fn find(dir: &Path, text: &str) -> Option<(PathBuf, u64)> {
+pub fn find(dir: &Path, text: &str) -> Option<(PathBuf, u64)> {
     contents(dir).into_iter().find_map(|(path, bytes)| {
         let at = memchr::memmem::find(&bytes, text.as_bytes())?;
         Some((path, at as u64))
     })
 }
 
-fn damage(dir: &Path, text: &str) -> Result<()> {
+pub fn damage(dir: &Path, text: &str) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let (path, at) = find(dir, text).expect("it is stored");
     Ok(fs::OpenOptions::new()

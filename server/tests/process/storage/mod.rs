@@ -1,5 +1,6 @@
 //! `millrace storage`, as an operator runs it, on what real nodes have stored.
 
+mod erase;
 mod imported;
 mod log;
 mod secrets;

@@ -12,7 +12,7 @@ pub const BASIN: &str = "test-basin";
 #[derive(Debug, Clone)]
 pub struct Api {
     client: reqwest::Client,
-    url: String,
+    pub url: String,
     basin: String,
     token: Option<String>,
 }

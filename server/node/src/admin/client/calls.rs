@@ -40,6 +40,7 @@ calls! {
     compare_state(CompareStateRequest) -> pb::CompareStateResponse;
     verify(VerifyRequest) -> Streaming<pb::VerifyEvent>;
     sweep(SweepRequest) -> Streaming<pb::SweepEvent>;
+    erase(EraseRequest) -> Streaming<pb::EraseEvent>;
     top(TopRequest) -> pb::TopResponse;
     create_backup(CreateBackupRequest) -> Streaming<pb::BackupEvent>;
     list_zones(ListZonesRequest) -> pb::ListZonesResponse;

@@ -67,16 +67,19 @@ impl Maintenance {
     }
 
     pub fn sweep(&self, dry_run: bool) -> Result<SweepEvents, Status> {
-        let run = SweepRun {
+        self.told(|out| self.sweep_run(dry_run).run(out))
+    }
+
+    pub(super) fn sweep_run(&self, dry_run: bool) -> SweepRun {
+        SweepRun {
             cell: self.cell.clone(),
             claims: self.claims.clone(),
             dry_run,
             grace: self.grace,
-        };
-        self.told(|out| run.run(out))
+        }
     }
 
-    fn told<E, T, X, P, F>(
+    pub(super) fn told<E, T, X, P, F>(
         &self,
         begin: impl FnOnce(mpsc::Sender<E>) -> F,
     ) -> Result<BoxStream<'static, Result<P, Status>>, Status>
@@ -90,7 +93,7 @@ impl Maintenance {
         let turn = self.turn.clone().try_acquire_owned();
         let turn = turn.map_err(|_| {
             Status::resource_exhausted(
-                "another verify or sweep is already running on this node; retry when it has finished",
+                "another erase, verify or sweep is already running on this node; retry when it has finished",
             )
         })?;
         let (out, events) = mpsc::channel(EVENTS);

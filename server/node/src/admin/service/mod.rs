@@ -6,6 +6,7 @@
 mod audited;
 mod backup;
 mod check;
+pub mod erase;
 pub mod maintenance;
 mod moves;
 pub mod relay;
@@ -46,6 +47,7 @@ use tonic::{Request, Response, Status};
 
 use self::audited::Audited;
 use self::backup::BackupEvents;
+use self::erase::{EraseEvents, Erasure};
 use self::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use self::relay::Relay;
 use self::view::{Led, View};
@@ -67,6 +69,7 @@ pub struct AdminParts {
     pub relay: OnceLock<Relay>,
     pub lifecycle: Lifecycle,
     pub storage: Maintenance,
+    pub erasure: Erasure,
     pub express: Option<ExpressZones>,
     pub channels: Channels,
     pub moves: MoveLog,
@@ -558,6 +561,18 @@ impl admin_server::Admin for AdminService {
         let arguments = json!({"to": format!("{:.URL_LEN_MAX$}", redacted(&url))});
         let begun = async { backup::create(&node.backups, own, &url).map(Response::new) };
         audited.change("backup-create", arguments, begun).await
+    }
+
+    type EraseStream = EraseEvents;
+
+    async fn erase(&self, request: Request<pb::EraseRequest>) -> RpcResult<EraseEvents> {
+        let begun = async {
+            let node = self.node()?;
+            node.erasure.clone().start(&node.storage).map(Response::new)
+        };
+        self.audited(&request)
+            .change("storage-erase", json!({}), begun)
+            .await
     }
 
     type SweepStream = SweepEvents;

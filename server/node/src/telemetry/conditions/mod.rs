@@ -27,7 +27,9 @@ use millrace_server_backup::Backups;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::lifecycle::condition::{BACKUP_FAILING, EXPIRY_HELD, TASK_FAILING, WATCH_OVERFLOW};
+use millrace_server_base::lifecycle::condition::{
+    BACKUP_FAILING, ERASURE_OVERDUE, EXPIRY_HELD, TASK_FAILING, WATCH_OVERFLOW,
+};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_base::space::Space;
@@ -35,6 +37,7 @@ use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 use millrace_server_cluster::leader::Control;
+use millrace_server_maintenance::erasure::status::ErasureStatus;
 use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_segments::cache::PageCache;
 use millrace_server_service::clusters::Clusters;
@@ -74,6 +77,7 @@ pub struct Sources {
     pub space: Space,
     pub limits: Limits,
     pub backups: Backups,
+    pub erasure: ErasureStatus,
     pub watches: WatchStats,
     pub clusters: Arc<Clusters>,
     pub tasks: TaskRunner,
@@ -137,6 +141,9 @@ impl Watch {
         seen.extend(holdup.map(|why| Sighting::new(&EXPIRY_HELD, why)));
         let trouble = self.of.backups.trouble();
         seen.extend(trouble.map(|why| Sighting::new(&BACKUP_FAILING, why)));
+        // A node whose metadata cannot be read stops.
+        let overdue = self.of.erasure.overdue().ok().flatten();
+        seen.extend(overdue.map(|why| Sighting::new(&ERASURE_OVERDUE, why)));
         let overflow = self.of.watches.recent_overflow();
         seen.extend(overflow.map(|why| Sighting::new(&WATCH_OVERFLOW, why)));
         seen.extend(

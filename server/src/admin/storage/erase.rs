@@ -1,0 +1,66 @@
+//! `millrace storage erase`.
+
+use anyhow::{Context, bail};
+use millrace_api::json::Rfc3339;
+use millrace_api::printable;
+use millrace_server_base::env::Env;
+use serde_json::json;
+
+use super::print::{Printer, bar};
+use super::source::{Worker, refused};
+use crate::admin::client::NO_TIMEOUT;
+use crate::admin::pb::{self, erase_event::Event};
+use crate::admin::reach::ReachArgs;
+
+const INCOMPLETE: &str = "erasure is incomplete, and can be run again";
+
+pub async fn run(reach: &ReachArgs, env: Env) -> anyhow::Result<bool> {
+    let client = Box::new(reach.client(env, NO_TIMEOUT)?);
+    let address = client.first().await.context("erasure needs a running node")?;
+    let asked = client.ask(&address, pb::EraseRequest {}).await;
+    let mut events = asked.map_err(|error| refused(&address, &error))?;
+    let (worker, mut printer) = (Worker::Node { client, address }, Printer::new(reach.json));
+    let mut step = String::new();
+    while let Some(event) = worker
+        .next(&mut events, worker.deadline())
+        .await
+        .context(INCOMPLETE)?
+    {
+        match event.event {
+            // Steps take minutes, so each gets a line, also without a terminal.
+            Some(Event::Progress(progress)) if progress.what != step => {
+                printer.note(&printable::line(&bar(&progress)));
+                step = progress.what;
+            }
+            Some(Event::Progress(progress)) => printer.progress(&progress),
+            Some(Event::Erased(erased)) => {
+                let json = json!({
+                    "erased_before": Rfc3339(erased.removed_before_ms), "objects": erased.objects,
+                    "backups_before": Rfc3339(erased.backups_before_ms), "backup_target": erased.backup_target,
+                    "backups": erased.backups, "backup_error": erased.backup_error,
+                });
+                printer.print(&json, &summary(&erased))?;
+                return Ok(erased.backup_error.is_none());
+            }
+            // Of a later release.
+            None => {}
+        }
+    }
+    bail!("{INCOMPLETE}: the connection has ended")
+}
+
+fn summary(erased: &pb::Erased) -> String {
+    let backups = match (&erased.backup_target, &erased.backup_error) {
+        (None, _) => "this node has no backup target".to_owned(),
+        (Some(target), Some(error)) => format!("FAILED to list {target}: {error}"),
+        (Some(target), None) if erased.backups.is_empty() => format!("there are none in {target}"),
+        (Some(target), None) => format!("in {target}:\n  {}", erased.backups.join("\n  ")),
+    };
+    format!(
+        "erased all records that were deleted, trimmed or expired before {} (objects: {})\n\
+         backups that began before {} may still hold them; {backups}\n",
+        Rfc3339(erased.removed_before_ms),
+        erased.objects,
+        Rfc3339(erased.backups_before_ms),
+    )
+}
