@@ -99,6 +99,9 @@ pub async fn apply(
     for change in plan.changes.values() {
         draft.edit(|txn| rewrite::change_stream(txn, change, now_ms))?;
     }
+    if plan.replaces_manifests {
+        super::plan::manifests::recount(draft, stores.segments(), now_ms).await?;
+    }
     while draft.edit(|txn| rewrite::close_streams(txn, now_ms))? {}
     for stale in plan.stale_producers {
         draft.edit(|txn| rewrite::forget_producers(txn, stale.stream, stale.tail, stale.stream_seq))?;

@@ -1,5 +1,6 @@
 //! Decides what becomes of every stream, and what is lost. Changes nothing.
 
+pub(super) mod manifests;
 mod speculation;
 pub(super) mod stream;
 
@@ -27,6 +28,8 @@ pub struct Plan {
     /// To be written into segments.
     pub batches: Vec<Batch>,
     pub fillers: Vec<Filler>,
+    /// The changes may remove manifests.
+    pub replaces_manifests: bool,
     pub stale_producers: Vec<StaleProducers>,
     /// The tails of the streams that may have lost later records.
     pub uncertain_tails: Vec<(StreamId, u64)>,
@@ -97,7 +100,7 @@ impl Plan {
         plan.has_unseen_losses = !plan.losses.is_empty();
         let mut deleting = state.deleting_basins()?;
         deleting.retain(|it| !survivor.committed_deletions.contains(&it.basin.id));
-        let mut after = None;
+        let (mut after, mut packed) = (None, None);
         loop {
             let page = state.streams_after(after, PAGE)?;
             let Some(last) = page.last() else { break };
@@ -124,7 +127,16 @@ impl Plan {
                     plan.keep_from(&found, 0);
                 }
                 speculation::settle(survivor, record, &mut found);
-                let chain = stream::Chain::read(&state, stores.segments(), &survey.objects, record).await?;
+                let mut chain =
+                    stream::Chain::read(&state, stores.segments(), &survey.objects, record).await?;
+                if chain.has_outdated_manifests(&found) {
+                    if packed.is_none() {
+                        packed = Some(manifests::packed_runs(&state, stores.segments(), &survey).await?);
+                    }
+                    let runs = packed.as_mut().and_then(|it| it.remove(&record.id));
+                    plan.replaces_manifests |=
+                        chain.open_manifests(record.id, runs.unwrap_or_default(), &mut found);
+                }
                 let class = record.open.and_then(|open| plan.channels.get(&open.channel));
                 let is_express = class.is_some_and(|end| end.class == StorageClass::Express);
                 plan.add_stream(

@@ -3,18 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use millrace_api::id::StreamId;
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
-use millrace_metadata::apply::rewrite::StreamChange;
+use millrace_metadata::apply::rewrite::{NewSegment, StreamChange};
 use millrace_metadata::error::StoreError;
-use millrace_metadata::query::{ChainLink, ManifestRecord, StreamRecord};
+use millrace_metadata::query::{ChainLink, Fencing, ManifestRecord, StreamRecord};
 use millrace_metadata::version::Feature;
 use millrace_raft::reader::StateReader;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_wal::FrameHeader;
 use millrace_wal::probe::{CopyState, check_manifest};
 
-use super::{Filler, PAGE, Plan, StaleProducers};
+use super::{Filler, PAGE, Plan, StaleProducers, Stored};
 use crate::recover::stores::Copies;
 use crate::recover::survey::{Batch, Commands, Found, FoundRun, Source};
 use crate::recover::tiling::{Begins, Kind, Span, tile};
@@ -26,7 +27,14 @@ pub struct Chain {
     segments: Vec<Span>,
     /// Where they begin.
     start: StreamPosition,
-    has_manifests: bool,
+    /// The segments and manifests before them.
+    packed: Vec<Span>,
+    /// A trim or expiry deletes the manifests that it reaches, so none has passed this record.
+    untrimmed_from: SeqNum,
+    /// The ends of the manifests before it.
+    deleted_manifests: Vec<SeqNum>,
+    /// Where the stream begins, if that is later than `start`.
+    skips_to: Option<StreamPosition>,
     /// Records before `start` whose objects are in no store.
     unreadable: Vec<Range<SeqNum>>,
 }
@@ -41,7 +49,10 @@ impl Chain {
         let mut chain = Self {
             segments: Vec::new(),
             start: stream.tail,
-            has_manifests: false,
+            untrimmed_from: if stores.is_complete { SeqNum::MAX } else { 0 },
+            deleted_manifests: Vec::new(),
+            skips_to: None,
+            packed: Vec::new(),
             unreadable: Vec::new(),
         };
         let mut from = 0;
@@ -59,19 +70,108 @@ impl Chain {
                     ChainLink::Index(manifest) => {
                         let earlier = std::mem::take(&mut chain.segments);
                         chain.unreadable.extend(earlier.iter().filter_map(missing));
-                        chain
-                            .unreadable
-                            .extend(unreadable(stores, objects, manifest).await?);
+                        chain.packed.extend(earlier);
+                        let gone = unreadable(stores, objects, manifest).await?;
+                        chain.packed.push(Span {
+                            kind: if gone.is_empty() {
+                                Kind::Named
+                            } else {
+                                Kind::Missing
+                            },
+                            first_seq: link.first_seq(),
+                            end_seq: link.end_seq(),
+                            first_timestamp: link.first_timestamp(),
+                            last_timestamp: link.last_timestamp(),
+                        });
+                        chain.unreadable.extend(gone);
+                        if objects.contains(&manifest.row.object) {
+                            chain.untrimmed_from = chain.untrimmed_from.min(link.first_seq());
+                        } else if link.first_seq() < chain.untrimmed_from {
+                            chain.deleted_manifests.push(link.end_seq());
+                        }
                         chain.start = StreamPosition::new(manifest.end_seq, manifest.row.last_timestamp);
-                        chain.has_manifests = true;
                     }
                 }
             }
         }
-        if let Some(first) = chain.segments.first().filter(|_| !chain.has_manifests) {
+        if let Some(first) = chain.segments.first().filter(|_| chain.packed.is_empty()) {
             chain.start = StreamPosition::new(first.first_seq, 0);
         }
         Ok(chain)
+    }
+
+    /// Whether the run begins before the end of the last manifest.
+    fn is_packed(&self, run: &FoundRun) -> bool {
+        !self.packed.is_empty() && run.segment.place.first_seq < self.start.seq_num
+    }
+
+    pub fn has_outdated_manifests(&self, found: &Found) -> bool {
+        !self.unreadable.is_empty() || found.runs.iter().any(|run| self.is_packed(run))
+    }
+
+    /// Lets the manifests be replaced too, by their stored `runs` and the found ones. Returns whether that helps.
+    pub fn open_manifests(&mut self, stream: StreamId, runs: Vec<NewSegment>, found: &mut Found) -> bool {
+        // Erasure deletes manifests too. The records that it has copied were live, unless a later trim is known.
+        let (mut fencing, mut trim) = (Fencing::default(), 0);
+        let commands = found
+            .runs
+            .iter()
+            .map(|it| &it.commands)
+            .chain(found.batches.iter().map(|it| &it.commands));
+        for (seq_num, command) in commands.flatten() {
+            fencing.apply(&mut trim, *seq_num, command);
+        }
+        let copies = found
+            .runs
+            .iter()
+            .map(|run| run.segment.place)
+            .filter(|it| it.end_seq > trim);
+        self.untrimmed_from = copies
+            .map(|it| it.first_seq + 1)
+            .fold(self.untrimmed_from, SeqNum::min);
+        self.deleted_manifests.retain(|end| *end < self.untrimmed_from);
+        let runs = runs
+            .into_iter()
+            .filter(|it| it.place.end_seq <= self.start.seq_num);
+        let runs = runs.map(|segment| FoundRun {
+            stream,
+            // Unknown, and older than that of any found run.
+            streamlet: Default::default(),
+            segment,
+            commands: Vec::new(),
+            explains_gap: true,
+            epochs_ahead: 0,
+            is_in_doubt: false,
+        });
+        let mut runs: Vec<_> = runs.chain(found.runs.iter().cloned()).collect();
+        for run in runs.iter_mut().filter(|run| self.is_packed(run)) {
+            run.explains_gap &= run.segment.place.first_seq < self.untrimmed_from;
+        }
+        let links = [&self.packed[..], &self.segments].concat();
+        let spans: Vec<_> = links
+            .iter()
+            .copied()
+            .chain(runs.iter().map(span_of_run))
+            .collect();
+        let start = StreamPosition::new(links[0].first_seq, 0);
+        let chosen: Vec<_> = tile(start, &spans).into_iter().map(|at| spans[at]).collect();
+        let is_trimmed =
+            |span: Span| span.kind == Kind::Missing && self.deleted_manifests.contains(&span.end_seq);
+        let skips_to = chosen
+            .windows(2)
+            .rfind(|pair| is_trimmed(pair[0]))
+            .map(|pair| pair[1].first_seq);
+        let is_rebuilt =
+            |span: &Span| matches!(span.kind, Kind::Found(_)) && span.first_seq < self.start.seq_num;
+        let is_beyond = !self.deleted_manifests.is_empty() && chosen[0].first_seq > start.seq_num;
+        if skips_to.is_none() && !is_beyond && !chosen.iter().any(is_rebuilt) {
+            return false;
+        }
+        found.runs = runs;
+        (self.segments, self.start) = (links, start);
+        (self.packed, self.unreadable) = Default::default();
+        self.skips_to = skips_to.map(|seq_num| StreamPosition::new(seq_num, 0));
+        true
     }
 }
 
@@ -120,7 +220,7 @@ impl Plan {
         let mut spans = chain.segments.clone();
         spans.extend(found.runs.iter().map(span_of_run));
         spans.extend(found.batches.iter().map(|batch| span_of_batch(&batch.header)));
-        let chosen = tile(chain.start, &spans);
+        let chosen = tile(chain.skips_to.unwrap_or(chain.start), &spans);
         let first = chosen
             .first()
             .map_or(chain.start.seq_num, |at| spans[*at].first_seq);
@@ -209,13 +309,13 @@ impl Plan {
         if first > chain.start.seq_num {
             if first > change.trim.min(record.tail.seq_num) {
                 let stream = label()?;
-                let named = chain.segments.iter().filter(|span| span.kind == Kind::Named);
-                let readable = named.map(|span| {
-                    span.end_seq
-                        .min(first)
-                        .saturating_sub(span.first_seq.max(change.trim))
-                });
-                let dropped = readable.sum::<u64>() + chain.start.seq_num.saturating_sub(change.trim);
+                let skipped = change.trim.max(chain.start.seq_num)..first;
+                let dropped = readable(&spans[..first_batch], skipped)
+                    + chain.start.seq_num.saturating_sub(change.trim);
+                let runs = found.runs.iter().map(|run| run.segment);
+                let live =
+                    runs.filter(|it| it.place.first_seq.max(change.trim) < it.place.end_seq.min(first));
+                self.unrecovered.extend(live.map(|it| Stored::Object(it.object)));
                 self.losses.push(Loss::Skipped {
                     stream,
                     first,
@@ -223,7 +323,7 @@ impl Plan {
                 });
             }
             change.trim = change.trim.max(first);
-            if chain.has_manifests {
+            if !chain.packed.is_empty() {
                 self.fillers.push(Filler {
                     stream: record.id,
                     first_seq: chain.start.seq_num,
@@ -235,12 +335,23 @@ impl Plan {
         let mut holes = chain.unreadable.clone();
         holes.extend(chosen.iter().filter_map(|at| missing(&spans[*at])));
         holes.retain(|hole| hole.end > change.trim);
+        for run in &found.runs {
+            let (object, place) = (run.segment.object, run.segment.place);
+            // Erasure's copy of some records of a manifest whose others are lost.
+            if run.streamlet.0 > 0
+                && holes
+                    .iter()
+                    .any(|hole| place.first_seq < hole.end && hole.start < place.end_seq)
+            {
+                self.unrecovered.insert(Stored::Object(object));
+            }
+        }
         if let Some((first, last)) = holes.first().zip(holes.last()) {
             let (stream, first, end) = (label()?, first.start, last.end);
             self.losses.push(Loss::Unreadable { stream, first, end });
         }
         let has_commands = change.fencing != record.fencing || change.trim != record.trim;
-        if has_commands || chosen.iter().any(|at| *at >= first_run) {
+        if has_commands || !change.removed.is_empty() || chosen.iter().any(|at| *at >= first_run) {
             self.records += tail - record.tail.seq_num.max(first);
             self.changes.insert(record.id, change);
         }
@@ -319,6 +430,21 @@ pub fn label(state: &StateReader, record: &StreamRecord) -> Result<StreamLabel, 
         basin: basin.map_or_else(|| record.basin.to_string(), |basin| basin.name.to_string()),
         stream: record.name.to_string(),
     })
+}
+
+/// How many records of the range are in a stored span.
+fn readable(spans: &[Span], mut range: Range<SeqNum>) -> u64 {
+    let mut stored: Vec<_> = spans.iter().filter(|span| span.kind != Kind::Missing).collect();
+    stored.sort_by_key(|span| span.first_seq);
+    let mut count = 0;
+    for span in stored {
+        count += span
+            .end_seq
+            .min(range.end)
+            .saturating_sub(span.first_seq.max(range.start));
+        range.start = range.start.max(span.end_seq);
+    }
+    count
 }
 
 fn missing(span: &Span) -> Option<Range<SeqNum>> {

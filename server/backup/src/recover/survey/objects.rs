@@ -120,7 +120,7 @@ impl Survey {
     }
 
     /// Whether it is tentative, and a later epoch has drawn its number again.
-    fn was_abandoned(&self, id: SegmentObjectId) -> bool {
+    pub fn was_abandoned(&self, id: SegmentObjectId) -> bool {
         let later = self.objects.range(id..).take_while(|it| it.channel == id.channel);
         let mut flushes = later.filter(|it| it.origin == SegmentOrigin::Flush && it.epoch > id.epoch);
         is_tentative(id) && flushes.any(|it| it.seq <= id.seq)

@@ -1,6 +1,7 @@
 //! A survivor with one channel and one stream, and stores that hold more than it knows.
 
 mod durable;
+mod erasure;
 mod speculation;
 
 use std::net::SocketAddr;
@@ -579,9 +580,16 @@ async fn a_survivors_slow_clock_does_not_age_the_recovered_records() {
 async fn a_manifest_under_the_key_of_another_is_a_loss() {
     let fixture = Fixture::new().await;
     let [first, second, _] = fixture.flush_and_pack_three().await.map(|id| id.to_string());
+    let object = fixture.name(SegmentOrigin::Flush, 1).to_string();
     let scene = Scene::after(fixture).await;
     assert!(scene.plan().await.losses.is_empty());
     let bytes = scene.store.get(&second, ReadRange::Full).await.unwrap().unwrap();
     scene.store.overwrite(&first, bytes);
+    // Otherwise the manifest is rebuilt from the footers.
+    scene
+        .store
+        .delete(&millrace_wal::unproven(&object))
+        .await
+        .unwrap();
     assert_eq!(scene.plan().await.losses.len(), 1);
 }
