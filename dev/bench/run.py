@@ -12,6 +12,7 @@ import conversations
 import copy_kills
 import copy_rate
 import counts
+import erasure
 import failover
 import followers
 import frontends
@@ -35,6 +36,7 @@ BENCHMARKS = [
     new_streams.BENCHMARK,
     followers.BENCHMARK,
     conversations.BENCHMARK,
+    erasure.BENCHMARK,
     failover.BENCHMARK,
     ttl.BENCHMARK,
     churn.BENCHMARK,
