@@ -163,7 +163,7 @@ impl Compaction {
                 return Ok(());
             }
             let mut objects = self.candidates.of(&seen.1);
-            objects.retain(|it| !self.unread.is_left_out(it.object));
+            objects.retain(|it| !self.unread.is_left_out(it.object) && !self.eraser.is_waiting(it.object));
             let chosen = match room {
                 Some(room) => choose::within_room(&objects, small_bytes, room),
                 None => choose::objects(&objects, small_bytes),
@@ -334,7 +334,7 @@ mod tests {
     use millrace_wal::{Frame, ReadRange, ZoneStore};
 
     use super::*;
-    use crate::erasure::tests::{compactor, eraser};
+    use crate::erasure::tests::{compactor, eraser, scanned};
     use millrace_server_stores::fixture::{CHANNEL, Fixture, NODE, STREAM};
 
     #[tokio::test]
@@ -411,6 +411,35 @@ mod tests {
             let bytes = fixture.store.get(&row.object.to_string(), range).await.unwrap();
             assert_eq!(Frame::decode(&bytes.unwrap()).unwrap().header.stream, stream);
         }
+    }
+
+    #[tokio::test]
+    async fn an_object_whose_erasure_waits_for_readers_is_not_merged() {
+        let fixture = Fixture::new().await;
+        let trimmed = fixture.flush_changed(5, 1, |flushed, _| flushed.trim = 2).await;
+        for slot in 2..=9 {
+            fixture.flush(5, slot).await;
+        }
+        assert_eq!(scanned(&fixture).await, [trimmed]);
+        let (meta, epoch) = (&fixture.cell.meta, fixture.channel().epoch);
+        let mut compaction = Compaction::new(
+            Channels::new(NODE, meta.clone(), None),
+            compactor(&fixture, 1 << 20),
+            MostlyTrimmed::new(0, Duration::ZERO),
+            Eraser::new(
+                compactor(&fixture, 1 << 20),
+                fixture.chains(),
+                Duration::MAX,
+                Duration::from_secs(3600),
+                Default::default(),
+            ),
+            Duration::ZERO,
+        );
+        let (owned, round) = ([(CHANNEL, epoch)], Round::default());
+        compaction.eraser.run(&owned, &mut compaction.names, &round).await;
+        compaction.merge(CHANNEL, epoch, &round).await.unwrap();
+        let links = meta.state().chain(STREAM, 0, 0).unwrap();
+        assert_eq!((links.len(), links[0].object()), (2, trimmed));
     }
 
     #[tokio::test]

@@ -94,6 +94,11 @@ impl Eraser {
         erasure.is_some_and(|it| it.requested_ms != self.request.0 || Instant::now() >= self.next_turn)
     }
 
+    /// Whether the object's rewrite waits for readers. The wait would begin again for a copy.
+    pub(crate) fn is_waiting(&self, object: SegmentObjectId) -> bool {
+        self.noted.contains_key(&object)
+    }
+
     pub(crate) async fn until_due(&self) {
         sleep(POLL).await;
         while !self.is_due() {

@@ -70,7 +70,7 @@ pub async fn mark(fixture: &Fixture, objects: Vec<SegmentObjectId>) {
 }
 
 /// Returns the marked objects, which are due.
-async fn scanned(fixture: &Fixture) -> Vec<SegmentObjectId> {
+pub async fn scanned(fixture: &Fixture) -> Vec<SegmentObjectId> {
     request(fixture).await;
     while let Some(scan) = erasure(fixture).scan {
         let step = scan::step(&compactor(fixture, 1), &fixture.chains(), scan)
