@@ -20,6 +20,7 @@ mod build;
 mod gather;
 mod room;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ use millrace_server_base::traces::{Traced, WORK, fail};
 use millrace_server_segments::SegmentTarget;
 use millrace_server_segments::cache::PageCache;
 use millrace_wal::segment::SegmentObject;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -74,6 +76,17 @@ pub struct Flusher {
     turns: Arc<Semaphore>,
     /// Has a token for each upload that has failed for [`FAILING_AFTER`].
     failing: TaskTracker,
+    /// When each running flush began.
+    began: Arc<Mutex<BTreeMap<(ChannelId, Epoch), Instant>>>,
+}
+
+/// Removes a flush from [`Flusher::began`], however it ends.
+struct Running<'a>(&'a Flusher, (ChannelId, Epoch));
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.began.lock().remove(&self.1);
+    }
 }
 
 /// A flush that is in the metadata.
@@ -105,6 +118,7 @@ impl Flusher {
             cache,
             turns: Arc::new(Semaphore::new(AT_A_TIME)),
             failing: TaskTracker::new(),
+            began: Arc::default(),
         }
     }
 
@@ -120,6 +134,8 @@ impl Flusher {
         mut plan: FlushPlan,
         durable: CancellationToken,
     ) -> Result<Done, FlushError> {
+        self.began.lock().insert((channel, epoch), Instant::now());
+        let _running = Running(self, (channel, epoch));
         let mut done = Done {
             seq: plan.seq,
             log_index: 0,
@@ -234,6 +250,15 @@ impl Flusher {
     /// Whether a flush has been unable to store an object for so long that another node should try.
     pub fn is_failing(&self) -> bool {
         !self.failing.is_empty()
+    }
+
+    /// The age and the channel of the oldest running flush.
+    pub fn oldest(&self) -> Option<(Duration, ChannelId)> {
+        let began = self.began.lock();
+        began
+            .iter()
+            .map(|((channel, _), at)| (at.elapsed(), *channel))
+            .max()
     }
 
     /// Returns when the object is stored, however long that takes.

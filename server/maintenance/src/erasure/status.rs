@@ -10,6 +10,7 @@ use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::metrics::{Counter, Registry};
 use millrace_server_base::shared_settings::{Setting, SharedSettings, millis};
+use millrace_server_channel::flusher::Flusher;
 use millrace_server_stores::holds::Holds;
 
 use super::Deadline;
@@ -35,6 +36,7 @@ pub struct ErasureStatus {
     /// By this node's settings.
     pub own: Deadline,
     pub holds: Holds,
+    pub flusher: Flusher,
     pub tasks: TaskRunner,
     pub rewritten: Counter,
 }
@@ -42,10 +44,16 @@ pub struct ErasureStatus {
 impl ErasureStatus {
     pub fn register(&self, registry: &mut Registry) {
         let help = "Age of the oldest deletion, trim or expiry whose records may still be in a reachable store, rounded up by \
-                    at most an hour; 0 if there is none";
+                    at most an hour; 0 if there is none, and absent until the cluster supports erasure";
         registry
             .computed(self.clone())
             .gauge_if_known("erasure_pending_seconds", help, |status| {
+                status
+                    .meta
+                    .state()
+                    .erasure()
+                    .ok()?
+                    .zip(status.clock.earlier_ms())?;
                 Some(status.oldest().ok()?.map_or(0, |(age, _)| age.as_secs()))
             });
         let help = "Bytes of live records that this node has copied in order to erase others";
@@ -99,6 +107,11 @@ impl ErasureStatus {
                 format!("the deleted stream {} is not purged", stream.id),
             ));
         }
+        // A trim reaches the metadata with a flush.
+        if let Some((age, channel)) = self.flusher.oldest().filter(|(age, _)| *age > self.own.delays) {
+            let what = format!("channel {channel} is not flushed; see the node's log for the cause");
+            pending.push((now_ms.saturating_sub(millis(age)), what));
+        }
         // Chunks and orphans have no marks.
         for task in ["chunk-gc", "sweep"] {
             let since_ms = self
@@ -132,11 +145,12 @@ impl ErasureStatus {
 
     /// Adds the errors of this node's tasks. Other nodes report theirs as `task_failing`.
     pub(super) fn with_failures(&self, what: String) -> String {
-        let failing = self
-            .tasks
-            .failing()
-            .into_iter()
-            .filter(|(_, task, _)| TASKS.contains(task));
-        failing.fold(what, |text, (_, task, error)| format!("{text}; {task}: {error}"))
+        self.failures()
+            .fold(what, |text, (task, error)| format!("{text}; {task}: {error}"))
+    }
+
+    pub(super) fn failures(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let failing = self.tasks.failing().into_iter();
+        failing.filter_map(|(_, task, error)| TASKS.contains(&task).then_some((task, error)))
     }
 }

@@ -121,6 +121,7 @@ impl<'a> Components<'a> {
         let reloaded = limits.clone();
         tasks.spawn(env.process.reloads().for_each(move || reloaded.reload()));
         tasks.spawn(limits.run(context.stop.tasks.clone()));
+        let flusher = storage.flusher.clone();
         Ok(Self {
             context,
             stores,
@@ -136,6 +137,7 @@ impl<'a> Components<'a> {
                 settings: context.shared_settings.clone(),
                 own: config.erasure(),
                 holds: context.holds.clone(),
+                flusher,
                 tasks: context.runner.clone(),
                 rewritten: Default::default(),
             },

@@ -77,6 +77,7 @@ impl Components<'_> {
             lifecycle: context.lifecycle.clone(),
             channels: context.channels.clone(),
             wals: self.stores.wals.clone(),
+            flusher: self.storage.flusher.clone(),
             pages: self.storage.cache.clone(),
             express: self.stores.express.clone(),
             control,

@@ -31,6 +31,10 @@ impl Watch {
                            changes are blocked until the store answers again";
                 seen.push(Sighting::new(&NO_LEASE, why));
             }
+            if self.of.flusher.is_failing() {
+                let why = "this node fails to write segment objects; see its log for the store's error";
+                seen.push(Sighting::new(&FLUSH_FAILING, why));
+            }
             return seen;
         };
         if let Some(policy) = &self.of.policy

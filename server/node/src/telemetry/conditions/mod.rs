@@ -34,6 +34,7 @@ use millrace_server_base::limits::Limits;
 use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_base::space::Space;
 use millrace_server_base::ttl::Ttls;
+use millrace_server_channel::flusher::Flusher;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 use millrace_server_cluster::leader::Control;
@@ -66,6 +67,7 @@ pub struct Sources {
     pub lifecycle: Lifecycle,
     pub channels: Channels,
     pub wals: Wals,
+    pub flusher: Flusher,
     pub pages: Arc<PageCache>,
     /// `None` without Express.
     pub express: Option<ExpressZones>,
