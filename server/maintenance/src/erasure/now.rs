@@ -9,6 +9,7 @@ use millrace_api::config::{RetentionPolicy, StorageClass};
 use millrace_api::id::StreamId;
 use millrace_metadata::command::AdvanceErasure;
 use millrace_metadata::error::StoreError;
+use millrace_metadata::query::StreamRecord;
 use millrace_metadata::version::Feature;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_stores::cell::{Area, Cell};
@@ -29,6 +30,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Items of a step that are waited for at a time.
 const BATCH: usize = 50 * PAGE;
+/// An unfinished fork expires within this time, unless its request renews it.
+const FORK_DUE_WITHIN_MS: u64 = 60_000;
 
 pub struct EraseNow {
     pub cell: Cell,
@@ -39,7 +42,7 @@ pub struct EraseNow {
 
 #[derive(Debug)]
 pub struct Progress {
-    /// The step, and the errors of this node's tasks.
+    /// The step, and this node's failing tasks.
     pub what: String,
     pub done: u64,
     pub total: Option<u64>,
@@ -93,14 +96,16 @@ impl EraseNow {
     /// Afterwards the metadata has every trim, and no chunk from before the request is needed.
     async fn flushes(&self) -> Result<(), Failure> {
         let mut last = Vec::new();
-        for (zone, store) in self.cell.zones() {
+        let stores = self.cell.zones().count() as u64;
+        for (done, (zone, store)) in (0..).zip(self.cell.zones()) {
+            self.report("stores listed", done, Some(stores));
             let found = self.last_chunks(zone, &*store.store).await;
             last.extend(found.map_err(|error| format!("failed to read {}: {error}", store_name(zone)))?);
         }
         self.wait("logs flushed", last, |id| {
             Ok(self
                 .is_needed(*id)?
-                .then(|| format!("channel {} is not flushed", id.channel)))
+                .then(|| format!("channel {} is not flushed; see its node's log", id.channel)))
         })
         .await
     }
@@ -148,31 +153,34 @@ impl EraseNow {
             Ok((!state.is_indexed()?).then(|| format!("the stream index is not built ({phase:?})")))
         })
         .await?;
-        let due = |after| state.due_streams(now_ms, after, PAGE);
-        let pending = |stream| {
-            Ok(self
-                .has_expired(stream, now_ms)?
-                .then(|| format!("stream {stream} has expired records")))
+        let due = |after| state.due_streams(now_ms + FORK_DUE_WITHIN_MS, after, PAGE);
+        let pending = |id| match state.stream_by_id(id)?.filter(|it| it.deletion.is_none()) {
+            // It has copies of its source's records, and cannot be deleted until it is finished or abandoned.
+            Some(fork) if fork.is_forking() => Ok(Some(format!(
+                "the fork {id} is unfinished, at record {}",
+                fork.tail.seq_num
+            ))),
+            Some(stream) if self.has_expired(&stream, now_ms)? => {
+                Ok(Some(format!("stream {id} has expired records")))
+            }
+            _ => Ok(None),
         };
         self.wait_for_queue("expiries applied", due, |it| pending(it.stream))
             .await
             .map(drop)
     }
 
-    fn has_expired(&self, id: StreamId, now_ms: u64) -> Result<bool, StoreError> {
+    fn has_expired(&self, stream: &StreamRecord, now_ms: u64) -> Result<bool, StoreError> {
         let state = self.cell.meta.state();
-        let Some(stream) = state.stream_by_id(id)?.filter(|it| it.deletion.is_none()) else {
-            return Ok(false);
-        };
         if let RetentionPolicy::Age(secs) = stream.config.retention
             && let age_ms = secs.saturating_mul(1000)
             && let Some(trusted_ms) = self.status.clock.time_for_age(age_ms)
-            && let Some(first) = state.link_at(id, stream.trim)?
+            && let Some(first) = state.link_at(stream.id, stream.trim)?
             && first.first_old_part(now_ms.min(trusted_ms).saturating_sub(age_ms)) > Some(stream.trim)
         {
             return Ok(true);
         }
-        Ok(self.ttls.expiry(&stream)?.is_some())
+        Ok(self.ttls.expiry(stream)?.is_some())
     }
 
     async fn deletions(&self) -> Result<(), Failure> {
@@ -390,7 +398,9 @@ impl EraseNow {
 
     /// A slow listener misses some.
     fn report(&self, what: &'static str, done: u64, total: Option<u64>) {
-        let what = self.status.with_failures(what.to_owned());
+        // Errors differ with every attempt, and would look like new steps.
+        let add = |text: String, (task, _)| format!("{text}; the {task} task is failing");
+        let what = self.status.failures().fold(what.to_owned(), add);
         let _ = self.out.try_send(Progress { what, done, total });
     }
 }
@@ -399,5 +409,56 @@ fn store_name(zone: u32) -> String {
     match zone {
         0 => "the store".into(),
         zone => format!("replica store {zone}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::durable::Expiry;
+    use millrace_server_base::clock::CellClock;
+    use millrace_server_base::env::Env;
+    use millrace_server_base::shared_settings::SharedSettings;
+    use millrace_server_channel::flusher::Flusher;
+    use millrace_server_channel::wals::Wals;
+    use millrace_server_stores::fixture::Fixture;
+
+    use super::*;
+    use crate::erasure::Deadline;
+    use crate::erasure::tests::compactor;
+    use crate::runner::TaskRunner;
+
+    #[tokio::test]
+    async fn an_unfinished_fork_is_waited_for_before_it_expires() {
+        let fixture = Fixture::new().await;
+        fixture.index().await;
+        let (meta, clock) = (&fixture.cell.meta, CellClock::alone(Env::system().ambient));
+        let (stores, wals) = (compactor(&fixture, 1), Wals::without_metadata(None));
+        let (out, mut progress) = mpsc::channel(1);
+        let erase = EraseNow {
+            cell: fixture.cell.clone(),
+            status: ErasureStatus {
+                meta: meta.clone(),
+                clock: clock.clone(),
+                settings: SharedSettings::new(meta.clone(), false, |_| None),
+                own: Deadline {
+                    within: Duration::MAX,
+                    delays: Duration::ZERO,
+                },
+                holds: Default::default(),
+                flusher: Flusher::new(clock.clone(), meta.clone(), wals, stores.to, stores.cache),
+                tasks: TaskRunner::new(Env::system(), Default::default()),
+                rewritten: Default::default(),
+            },
+            ttls: Ttls::new(meta.clone(), clock).0,
+            out,
+        };
+        let expiry = Expiry::TtlSecs(3600);
+        fixture.create_durable(100, "source", expiry, None).await;
+        erase.expiries(1).await.unwrap();
+        fixture.create_durable(101, "fork", expiry, Some("source")).await;
+        tokio::select! {
+            ended = erase.expiries(1) => panic!("{ended:?}"),
+            step = progress.recv() => assert_eq!(step.unwrap().what, "expiries applied"),
+        }
     }
 }

@@ -102,7 +102,7 @@ pub enum StorageCommand {
     ///
     /// Exits with status 0 only if no record that was removed before the command is left in any store. Otherwise
     /// prints the obstacle, and can be repeated. Lists all earlier backups in the node's --backup target, which may
-    /// hold such records, and does not change them.
+    /// hold such records, and does not change them. Exits with status 1 if it cannot list them.
     Erase(ReachArgs),
     /// Repair a standalone node that cannot start because its log or unflushed chunks are damaged or missing
     ///
