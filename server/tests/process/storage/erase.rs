@@ -98,7 +98,7 @@ async fn erase_leaves_nothing_in_the_files_and_lists_earlier_backups() -> Result
         let server = node.start().await?;
         write(&server.api()).await?;
         let backup = eventually("a backup", async || {
-            Some(operate(&node, &["backup", "create", &url, "--json"]).await).filter(Ran::is_ok)
+            Some(operate(&node, &["backup", "create", "--to", &url, "--json"]).await).filter(Ran::is_ok)
         })
         .await;
         remove(&server.api()).await?;
