@@ -22,7 +22,6 @@ from s3 import Bucket, Delay, downloaded_bytes, s3_server, store_url
 from servers import Instance, running
 
 BASIN = "conversations"
-STREAM_NAMES = [f"--basin={BASIN}", "--stream-prefix=s-"]
 # Millrace's default `flush-interval`.
 FLUSH_SECONDS = 20
 TURNS, TOKENS, TOKENS_PER_SECOND = 20, 200, 50
@@ -72,12 +71,16 @@ SERVERS: list[OnBucket] = [
 ]
 
 
-def append_tokens(node: Instance, writers: int, seconds: float) -> dict[str, Any]:
-    """Each writer appends one token at a time."""
+def stream_names(prefix: str) -> list[str]:
+    return [f"--basin={BASIN}", f"--stream-prefix={prefix}"]
+
+
+def append_tokens(node: Instance, writers: int, seconds: float, prefix: str = "s-") -> dict[str, Any]:
+    """Each writer appends one token at a time, to a new stream."""
     load = ["--batch-records=1", "--record-bytes=80", f"--rate={writers * TOKENS_PER_SECOND}", f"--streams={writers}"]
     load += ["--in-flight=64", "--warm-up=0s", f"--duration={seconds}s"]
     load += ["--storage-class=express"] if node.server is LOCAL_LOG else []
-    return bench(node.port, "append", *STREAM_NAMES, *load)
+    return bench(node.port, "append", *stream_names(prefix), *load)
 
 
 def stored(server: OnBucket, bucket: Bucket, options: Namespace) -> Row:
@@ -96,7 +99,7 @@ def answer(server: OnBucket, writers: int, bucket: Bucket, options: Namespace) -
         before = bucket.requests()
         measured = append_tokens(node, writers, options.seconds)
         requests, records = bucket.requests() - before, measured["verified"]["records_written"]
-        read = bench(node.port, "catch-up", "--existing", *STREAM_NAMES, f"--streams={writers}")
+        read = bench(node.port, "catch-up", "--existing", *stream_names("s-"), f"--streams={writers}")
         server.compare_counts(read["verified"]["records_read"], records)
     writes = requests["PUT"] + requests["POST"] + requests["LIST"]
     dollars = writes * PUT_DOLLARS + (requests["GET"] + requests["HEAD"]) * GET_DOLLARS

@@ -26,7 +26,7 @@ def erase(server: Millrace, options: Namespace) -> Row:
             Client(node.port, {"s2-basin": BASIN}).ok("DELETE", f"/v1/streams/chat-{number}")
         began, erased = time.monotonic(), pool.submit(operate, node, "storage", "erase")
         wait_until("the rewrite begins", lambda: erased.done() or metric(node, REWRITTEN), 600)
-        during = append_tokens(node, WRITERS, SECONDS)
+        during = append_tokens(node, WRITERS, SECONDS, "during-")
         objects, seconds = erased.result()["objects"], time.monotonic() - began
         for number in range(options.conversations):
             if number % 10:
