@@ -203,7 +203,9 @@ impl Run {
             draw_relocation(self.seed, layout, &mut kinds);
         }
         let has = |kind| kinds.contains(&kind) || self.has_planned(kind);
-        self.check_zones(class, layout, has)?;
+        // With a schedule, the drawn kinds do not happen.
+        let happens = |kind| self.has_planned(kind) || (self.schedule.is_none() && has(kind));
+        self.check_zones(class, layout, happens)?;
         // The earlier release asks for no tokens.
         let has_tenants = is_newest
             && tenants::draw(
