@@ -6,13 +6,14 @@ use prost_types::field_descriptor_proto::Type;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 const S2_FILE: &str = "s2/v1/s2.proto";
-const GRPC_FILES: [&str; 6] = [
+const GRPC_FILES: [&str; 7] = [
     "millrace/v1/config.proto",
     "millrace/v1/error.proto",
     "millrace/v1/usage.proto",
     "millrace/v1/account.proto",
     "millrace/v1/basin.proto",
     "millrace/v1/stream.proto",
+    "millrace/v1/queue.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -55,7 +56,7 @@ fn grpc() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The same messages with `AppendInput` fields as bytes. An embedded message and a bytes field are the same on the
+/// The same messages with `AppendInput` and `ReadBatch` fields as bytes. An embedded message and a bytes field are the same on the
 /// wire; so an input stays a slice of the buffer that it came in, for `AppendBatch` to read in place.
 fn with_encoded_inputs(mut files: FileDescriptorSet) -> FileDescriptorSet {
     let ours = |file: &&mut FileDescriptorProto| file.package() == "millrace.v1";
@@ -65,7 +66,7 @@ fn with_encoded_inputs(mut files: FileDescriptorSet) -> FileDescriptorSet {
         .filter(ours)
         .flat_map(|file| &mut file.message_type);
     for field in messages.flat_map(|message| &mut message.field) {
-        if field.type_name() == ".s2.v1.AppendInput" {
+        if matches!(field.type_name(), ".s2.v1.AppendInput" | ".s2.v1.ReadBatch") {
             field.set_type(Type::Bytes);
             field.type_name = None;
         }

@@ -15,6 +15,9 @@ tags:
   - name: basins
   - name: streams
   - name: records
+  - name: queues
+    description: |
+      Not in S2. Every request needs `read` on the queue and on its whole prefix. See docs/guides/queues.md.
   - name: tokens
   - name: usage
   - name: locations
@@ -671,7 +674,7 @@ paths:
     get:
       operationId: listWatched
       tags: [streams]
-      summary: List the streams that a watch reports
+      summary: List the streams of a watch or queue
       security: [{token: [read]}]
       description: Not in S2. Names are as in the watch's events. Follow the watch from the first page's position.
       parameters:
@@ -680,10 +683,143 @@ paths:
         - $ref: "#/components/parameters/Prefix"
         - $ref: "#/components/parameters/StartAfter"
         - $ref: "#/components/parameters/Limit"
+        - name: state
+          in: query
+          description: Only for a queue. The streams are then in no particular order.
+          schema: {type: string, enum: [ready, leased, delayed, parked]}
       responses:
         "200":
           description: One page, in byte order of the names. It can be empty although more follow.
-          content: {application/json: {schema: {$ref: "#/components/schemas/WatchedPage"}}}
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - $ref: "#/components/schemas/WatchedPage"
+                  - $ref: "#/components/schemas/QueuePage"
+        default: {$ref: "#/components/responses/Error"}
+  /v1/streams/{stream}/claim:
+    post:
+      operationId: claim
+      tags: [queues]
+      summary: Lease a stream and get its next records
+      security: [{token: [read, append]}]
+      parameters:
+        - $ref: "#/components/parameters/BasinHeader"
+        - $ref: "#/components/parameters/Stream"
+        - $ref: "#/components/parameters/Format"
+        - $ref: "#/components/parameters/EncryptionKey"
+      requestBody:
+        required: false
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                wait: {type: integer, minimum: 0, default: 20, description: "Seconds to wait for work, of which 55 are used at most."}
+                lease_secs: {type: integer, minimum: 1, maximum: 3600, default: 30}
+                count: {type: integer, minimum: 1, default: 1000, description: The most records in the job.}
+      responses:
+        "200":
+          description: A job.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Job"}}}
+        "204": {description: No work has come.}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/streams/{stream}/ack:
+    post:
+      operationId: ack
+      tags: [queues]
+      summary: Commit a stream's position and end its lease
+      security: [{token: [read, append]}]
+      parameters:
+        - $ref: "#/components/parameters/BasinHeader"
+        - $ref: "#/components/parameters/Stream"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [lease, next]
+              properties:
+                lease: {type: string}
+                next: {type: integer, format: int64, description: "From the committed position to the stream's tail."}
+      responses:
+        "204": {description: The position is durable.}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/streams/{stream}/extend:
+    post:
+      operationId: extend
+      tags: [queues]
+      summary: Renew a lease
+      security: [{token: [read, append]}]
+      parameters:
+        - $ref: "#/components/parameters/BasinHeader"
+        - $ref: "#/components/parameters/Stream"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [lease]
+              properties:
+                lease: {type: string}
+                lease_secs: {type: integer, minimum: 1, maximum: 3600, default: 30}
+      responses:
+        "204": {description: The lease is renewed.}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/streams/{stream}/fail:
+    post:
+      operationId: fail
+      tags: [queues]
+      summary: End a lease and retry its stream later
+      security: [{token: [read, append]}]
+      parameters:
+        - $ref: "#/components/parameters/BasinHeader"
+        - $ref: "#/components/parameters/Stream"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [lease]
+              properties:
+                lease: {type: string}
+                error: {type: string, description: The first 200 bytes are kept.}
+      responses:
+        "204": {description: The stream is delayed or parked.}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/streams/{stream}/seek:
+    post:
+      operationId: seek
+      tags: [queues]
+      summary: Retry streams, or set their positions
+      security: [{token: [read, reconfigure-stream]}]
+      parameters:
+        - $ref: "#/components/parameters/BasinHeader"
+        - $ref: "#/components/parameters/Stream"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [streams]
+              properties:
+                streams:
+                  type: array
+                  maxItems: 256
+                  items:
+                    type: object
+                    required: [stream]
+                    properties:
+                      stream: {$ref: "#/components/schemas/StreamName"}
+                      next: {type: integer, format: int64, description: Omit it to keep the position.}
+      responses:
+        "200":
+          description: The streams that are unchanged.
+          content: {application/json: {schema: {$ref: "#/components/schemas/SeekResponse"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/streams/{stream}/export:
@@ -999,6 +1135,7 @@ components:
         stream: {$ref: "#/components/schemas/StreamName"}
         config: {$ref: "#/components/schemas/StreamConfig"}
         watch: {$ref: "#/components/schemas/Watch"}
+        queue: {$ref: "#/components/schemas/Queue"}
     Watch:
       type: object
       description: |
@@ -1028,6 +1165,66 @@ components:
               offset: {type: string}
               closed: {type: boolean}
               deleted: {type: boolean}
+    Queue:
+      type: object
+      description: |
+        Not in S2. Workers claim the new records of all streams with this prefix. Creating one also needs `list-streams`
+        and `check-tail` for the prefix.
+      required: [prefix]
+      properties:
+        prefix: {type: string}
+        max_attempts: {type: integer, minimum: 1, default: 20, description: Failures without progress that park a stream.}
+    Job:
+      type: object
+      required: [stream, tag, records, next, lease, attempt, skipped, closed]
+      properties:
+        stream: {$ref: "#/components/schemas/StreamName"}
+        tag: {type: string, description: Distinguishes the stream from earlier ones of its name.}
+        records: {type: array, description: Without commands., items: {$ref: "#/components/schemas/SequencedRecord"}}
+        next: {type: integer, format: int64, description: The position that acknowledges the whole job.}
+        lease: {type: string}
+        attempt: {type: integer, minimum: 1}
+        skipped: {type: integer, format: int64, description: Records that were removed before their delivery.}
+        closed: {type: boolean, description: The job reaches the stream's close.}
+    SeekResponse:
+      type: object
+      required: [refused]
+      properties:
+        refused:
+          type: array
+          items:
+            type: object
+            required: [stream, reason]
+            properties:
+              stream: {$ref: "#/components/schemas/StreamName"}
+              reason: {type: string, enum: [not_found, leased, beyond_tail]}
+    QueuePage:
+      type: object
+      required: [counts, streams, next_start_after]
+      properties:
+        counts:
+          type: object
+          description: Of the whole queue.
+          required: [ready, leased, delayed, parked]
+          properties:
+            ready: {type: integer, format: int64}
+            leased: {type: integer, format: int64}
+            delayed: {type: integer, format: int64}
+            parked: {type: integer, format: int64}
+        next_start_after: {type: [string, "null"], description: Null on the last page.}
+        streams:
+          type: array
+          items:
+            type: object
+            required: [stream, tag, next, tail, state, attempts, error]
+            properties:
+              stream: {$ref: "#/components/schemas/StreamName"}
+              tag: {type: string}
+              next: {type: integer, format: int64, description: The committed position.}
+              tail: {type: integer, format: int64}
+              state: {type: string, enum: [idle, ready, leased, delayed, parked]}
+              attempts: {type: integer, description: Failures since the last progress.}
+              error: {type: [string, "null"]}
     StreamInfo:
       type: object
       required: [name, cipher, created_at, deleted_at]
@@ -1045,6 +1242,7 @@ components:
         forked_from: {type: string, description: "The source of a fork, if it is within the token's scope."}
         tag: {type: string, description: Only in lists. Distinguishes the stream from earlier ones of its name.}
         watch: {$ref: "#/components/schemas/Watch"}
+        queue: {$ref: "#/components/schemas/Queue"}
         summary: {$ref: "#/components/schemas/StreamSummary"}
     StreamSummary:
       type: object
@@ -1334,6 +1532,7 @@ components:
         imports_enabled: {type: boolean}
         durable_streams_enabled: {type: boolean, description: "Whether closing, exports and `durable` are supported."}
         watches_enabled: {type: boolean}
+        queues_enabled: {type: boolean}
     BasinImport:
       type: object
       required: [importing, revision]

@@ -4,9 +4,10 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 3] = [
+const FILES: [&str; 4] = [
     "millrace/v1/account.proto",
     "millrace/v1/basin.proto",
+    "millrace/v1/queue.proto",
     "millrace/v1/stream.proto",
 ];
 

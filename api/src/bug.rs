@@ -423,6 +423,20 @@ bugs! {
     EventWhileUndecided => "event-while-undecided",
     /// An outbox that drops a change gives its watch a new epoch.
     OverflowKeepsEpoch => "overflow-keeps-epoch",
+    /// A flush that finds no position in a queue creates one at the stream's old tail.
+    QueueRowAtNewTail => "queue-row-at-new-tail",
+    /// Only a stream's current lease can acknowledge.
+    QueueStaleLease => "queue-stale-lease",
+    /// A queue keeps a position for as long as it is ahead of the flushed tail.
+    QueueAheadDeleted => "queue-ahead-deleted",
+    /// An append during a lease wakes its stream when the lease ends.
+    QueueWakeLost => "queue-wake-lost",
+    /// A claim reads the stream that it has leased, and no later stream of that name.
+    QueueReadByName => "queue-read-by-name",
+    /// A restore lowers the positions of queues to the restored tails.
+    QueueRestoreKeepsPosition => "queue-restore-keeps-position",
+    /// Records that a forced recovery adds to a stream reach its queues.
+    QueueRecoveryWithoutRow => "queue-recovery-without-row",
     /// An account frees a basin's name only when its cluster has purged the basin.
     NameFreedWhileDeleting => "name-freed-while-deleting",
     /// Mirroring the directory of basins changes no basin.

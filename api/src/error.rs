@@ -54,6 +54,7 @@ error_codes! {
     DecryptionFailed "decryption_failed" 400 final none;
     HotServer "hot_server" 502 retry none;
     Invalid "invalid" 422 final none;
+    LeaseLost "lease_lost" 409 final none;
     NotImplemented "not_implemented" 501 final none;
     Other "other" 500 retry maybe;
     PermissionDenied "permission_denied" 403 final none;

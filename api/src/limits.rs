@@ -50,3 +50,14 @@ pub const HEARTBEAT_MIN: Duration = Duration::from_secs(5);
 
 /// Retention of a stream for which nobody chose another: seven days.
 pub const RETENTION_AGE_DEFAULT_SECS: u64 = 604_800;
+
+/// Failures without progress after which a queue parks a stream, unless it was created with another number.
+pub const QUEUE_ATTEMPTS_DEFAULT: u32 = 20;
+/// The part of a failure's text that a queue keeps.
+pub const QUEUE_ERROR_LEN_MAX: usize = 200;
+/// Streams in one `seek`.
+pub const SEEK_STREAMS_MAX: usize = 256;
+pub const LEASE_DEFAULT: Duration = Duration::from_secs(30);
+pub const LEASE_MAX: Duration = Duration::from_secs(3600);
+/// Below the usual timeouts of proxies. The longest wait is [`UNARY_WAIT_MAX`].
+pub const CLAIM_WAIT_DEFAULT: Duration = Duration::from_secs(20);

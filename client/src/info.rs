@@ -57,6 +57,8 @@ pub struct StreamInfo {
     pub tag: Option<String>,
     /// The prefix of the streams that it reports, if the stream is a [watch](crate::Stream::create_watch).
     pub watch_prefix: Option<String>,
+    /// The prefix of the streams that it delivers, if the stream is a [queue](crate::Queue).
+    pub queue_prefix: Option<String>,
 }
 
 impl Named for BasinInfo {
@@ -109,6 +111,7 @@ impl TryFrom<grpc::StreamInfo> for StreamInfo {
             forked_from: info.forked_from,
             tag: info.tag,
             watch_prefix: info.watch.map(|watch| watch.prefix),
+            queue_prefix: info.queue.map(|queue| queue.prefix),
         })
     }
 }

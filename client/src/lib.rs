@@ -37,6 +37,7 @@
 //! | Coordinate writers | [`Batch::match_seq_num`], [`Stream::fence`] |
 //! | Read one batch | [`Stream::read`] |
 //! | Read or follow a whole stream | [`ReadSession`] |
+//! | Handle new records with a pool of workers | [`Queue::work`] |
 //! | Learn which streams have new records | [`Stream::create_watch`], [`Stream::follow_watch`] |
 //! | Keep records for other than the default seven days | [`StreamConfig::retention`], [`Stream::trim`] |
 //! | Control access | [`tokens`], [`Stream::read_link`], [`Stream::with_encryption_key`] |
@@ -90,6 +91,7 @@ mod link;
 mod list;
 mod locations;
 mod pace;
+mod queue;
 mod read;
 mod record;
 mod retry;
@@ -124,6 +126,9 @@ pub use self::info::{BasinInfo, Outcome, StreamInfo};
 pub use self::link::ReadLink;
 pub use self::list::{ListOptions, Page};
 pub use self::locations::Location;
+pub use self::queue::{
+    ClaimOptions, Job, Queue, QueueConfig, QueuePage, QueuedStream, StreamState, WorkOptions,
+};
 pub use self::read::{ReadBatch, ReadOptions, ReadSession};
 pub use self::record::{Batch, Record};
 pub use self::retry::{AppendRetry, RetryPolicy};

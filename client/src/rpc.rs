@@ -15,6 +15,7 @@ mod stubs {
 
 pub(crate) type Account = stubs::account_service_client::AccountServiceClient<Channel>;
 pub(crate) type Basin = stubs::basin_service_client::BasinServiceClient<Channel>;
+pub(crate) type Queue = stubs::queue_service_client::QueueServiceClient<Channel>;
 pub(crate) type Stream = stubs::stream_service_client::StreamServiceClient<MapRequest<Channel, Redirect>>;
 type Redirect = fn(Request<Body>) -> Request<Body>;
 
@@ -29,6 +30,11 @@ pub(crate) fn account(channel: Channel) -> Account {
 
 pub(crate) fn basin(channel: Channel) -> Basin {
     Basin::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// A page of a list has up to a thousand names and errors, and a claim a batch and a name.
+pub(crate) fn queue(channel: Channel) -> Queue {
+    Queue::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX + 1024)
 }
 
 pub(crate) fn stream(channel: Channel, compression: Compression) -> Stream {

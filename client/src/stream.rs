@@ -34,7 +34,7 @@ use crate::rpc;
 /// The metadata field of a call that holds the key of an encrypted stream.
 const KEY: &str = "s2-encryption-key";
 /// No release of the server lets a single read wait for longer.
-const SERVER_WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const SERVER_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A handle to a stream, which is a durable, ordered sequence of records. Created by
 /// [`Basin::stream`](crate::Basin::stream), and cheap to clone.
@@ -122,14 +122,15 @@ impl Stream {
     /// `resource_already_exists` if the stream exists, `stream_deletion_pending` while it is being deleted, or
     /// `basin_not_found`.
     pub async fn create(&self, config: StreamConfig) -> Result<StreamInfo, Error> {
-        self.create_as(config, request_token(&self.shared), None).await
+        self.create_as(config, request_token(&self.shared), None, None)
+            .await
     }
 
     /// Like [`create`](Self::create), with your own idempotency token of up to 36 bytes. Repeating the call with the
     /// same token and configuration succeeds, even from another client.
     pub async fn create_with_token(&self, config: StreamConfig, token: &str) -> Result<StreamInfo, Error> {
         let token = RequestToken::new(token).map_err(|error| Error::invalid(error.to_string()))?;
-        self.create_as(config, token.to_string(), None).await
+        self.create_as(config, token.to_string(), None, None).await
     }
 
     pub(crate) async fn create_as(
@@ -137,6 +138,7 @@ impl Stream {
         config: StreamConfig,
         token: String,
         watch: Option<grpc::Watch>,
+        queue: Option<grpc::Queue>,
     ) -> Result<StreamInfo, Error> {
         let message = CreateStreamRequest {
             basin: self.route.basin.to_string(),
@@ -144,6 +146,7 @@ impl Stream {
             config: Some(config.into()),
             request_token: Some(token),
             watch,
+            queue,
         };
         let reply = self
             .call(Safety::Idempotent, message, async |channel, request| {
@@ -446,7 +449,7 @@ impl Stream {
             .await
     }
 
-    async fn call_within<M: Clone, T, F>(
+    pub(crate) async fn call_within<M: Clone, T, F>(
         &self,
         limit: std::time::Duration,
         safety: Safety,

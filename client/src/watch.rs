@@ -62,7 +62,7 @@ impl Stream {
             strip_prefix: String::new(),
         };
         let info = self
-            .create_as(config, request_token(self.shared()), Some(watch))
+            .create_as(config, request_token(self.shared()), Some(watch), None)
             .await?;
         if info.watch_prefix.is_none() {
             return Err(Error::corrupt(

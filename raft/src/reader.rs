@@ -14,6 +14,7 @@ use millrace_metadata::error::StoreError;
 use millrace_metadata::query::*;
 use millrace_metadata::record::account::{Account, DirectoryEntry, LocalRevocation, Unreported};
 use millrace_metadata::record::erasure::{Erasure, ErasureMark};
+use millrace_metadata::record::queue::{QueueRow, QueueState, QueueTotals};
 use millrace_metadata::record::segment::ManifestRecord;
 use millrace_metadata::record::watch::{Outbox, Watch, WatchTotals};
 use millrace_metadata::record::{Security, Uptimes};
@@ -206,6 +207,10 @@ at_one_moment! {
     local_revocations(limit: usize) -> Vec<LocalRevocation>;
     watch_totals() -> WatchTotals;
     watches_of(basin: BasinId, name: &str) -> Vec<(StreamId, Watch)>;
+    queues_of(basin: BasinId, name: &str) -> Vec<(StreamId, Watch)>;
+    queue_totals() -> QueueTotals;
+    queue_state(queue: StreamId) -> Option<QueueState>;
+    queue_row(queue: StreamId, stream: StreamId) -> Option<QueueRow>;
     watch_revision(basin: BasinId) -> Option<u64>;
     outboxes(after: Option<StreamId>, limit: usize) -> Vec<(StreamId, Outbox)>;
     outbox_page(watch: StreamId, bytes_max: usize) -> Option<OutboxPage>;

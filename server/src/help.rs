@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// All other commands are for operators.
-const FOR_USERS: [&str; 11] = [
+const FOR_USERS: [&str; 13] = [
     "dev",
     "list",
     "create",
@@ -14,6 +14,8 @@ const FOR_USERS: [&str; 11] = [
     "trim",
     "close",
     "delete",
+    "work",
+    "seek",
     "completions",
 ];
 

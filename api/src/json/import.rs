@@ -69,6 +69,8 @@ pub struct ImportSupport {
     pub durable_streams_enabled: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watches_enabled: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub queues_enabled: bool,
 }
 
 /// The reply to `GET` and `PUT /basins/{basin}/import`, and the body of the `PUT`.

@@ -46,6 +46,7 @@ struct Members {
     timestamping: Option<IgnoredAny>,
     delete_on_empty: Option<IgnoredAny>,
     watch: Option<IgnoredAny>,
+    queue: Option<IgnoredAny>,
 }
 
 impl Members {
@@ -56,9 +57,10 @@ impl Members {
                 "unexpected `{path}config` wrapper: move its members up one level"
             ));
         }
-        if self.watch.is_some() && (path, stream) != ("", "config.") {
+        let kind = self.watch.map(|_| "watch").or(self.queue.map(|_| "queue"));
+        if let Some(kind) = kind.filter(|_| (path, stream) != ("", "config.")) {
             return Some(format!(
-                "`{path}watch` is misplaced: it belongs beside `stream` in POST /v1/streams, and cannot change later"
+                "`{path}{kind}` is misplaced: it belongs beside `stream` in POST /v1/streams, and cannot change later"
             ));
         }
         let members = [

@@ -13,6 +13,7 @@ mod halves;
 mod import;
 mod layout;
 mod name;
+mod queue;
 mod read;
 mod resource;
 mod time;
@@ -41,7 +42,12 @@ pub use import::{
     VerifiedImportRequest,
 };
 pub use layout::ConfigLayout;
-pub use read::{ReadBatch, SequencedRecord, write_read_batch};
+pub use queue::{
+    AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, InvalidLease, Lease, ListQueuedResponse,
+    QueueCounts, QueueSpec, QueueStatus, QueuedStream, RefusedSeek, SeekRefusal, SeekRequest, SeekResponse,
+    SeekTarget,
+};
+pub use read::{ReadBatch, SequencedRecord, write_claimed, write_read_batch};
 pub use resource::{
     BasinInfo, CreateBasinRequest, CreateStreamRequest, DurableInfo, EnsureBasinRequest, ListBasinsResponse,
     ListStreamsResponse, LocationInfo, State, StreamInfo, StreamSummary,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Format;
+use super::{Claimed, Format};
 use crate::position::{SeqNum, StreamPosition, Timestamp};
 use crate::scan::{RecordScanner, ScanError};
 use crate::wire::{self, Reader, RecordFields};
@@ -30,6 +30,21 @@ pub fn write_read_batch<'a>(
         write_json(out, &tail);
     }
     out.push(b'}');
+    Ok(())
+}
+
+/// Appends the response to a claim: the members of `claimed`, and `records` as in a `ReadBatch`.
+pub fn write_claimed<'a>(
+    out: &mut Vec<u8>,
+    claimed: &Claimed,
+    encoded: impl IntoIterator<Item = &'a [u8]>,
+    format: Format,
+) -> Result<(), ScanError> {
+    super::write::write(out, claimed);
+    out.pop();
+    let joint = out.len();
+    write_read_batch(out, encoded, None, format)?;
+    out[joint] = b',';
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BasinConfig, Rfc3339, StreamConfig, WatchSpec};
+use super::{BasinConfig, QueueSpec, Rfc3339, StreamConfig, WatchSpec};
 use crate::config::Cipher;
 use crate::durable::ContentType;
 use crate::name::{BasinName, ClassName, LocationName, StreamName};
@@ -36,6 +36,9 @@ pub struct CreateStreamRequest {
     /// Makes the stream a watch. Not in S2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<WatchSpec>,
+    /// Makes the stream a queue. Not in S2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueueSpec>,
 }
 
 /// Follows from `deleted_at`; kept for clients that read it.
@@ -104,6 +107,9 @@ pub struct StreamInfo {
     /// Set if the stream is a watch. Not in S2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<WatchSpec>,
+    /// Set if the stream is a queue. Not in S2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueueSpec>,
     /// Only in a list with `summary=true`. Not in S2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<StreamSummary>,

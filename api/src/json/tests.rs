@@ -317,6 +317,7 @@ fn api_016_infos_have_their_documented_form() {
     assert_eq!(to(&basin)["state"], "deleting");
     assert_eq!(to(&basin)["deleted_at"], "2023-11-14T22:13:20.123Z");
     let stream = StreamInfo {
+        queue: None,
         tag: None,
         watch: None,
         durable: DurableInfo::default(),

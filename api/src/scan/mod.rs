@@ -116,6 +116,22 @@ impl Iterator for RecordScanner<'_> {
 
 impl std::iter::FusedIterator for RecordScanner<'_> {}
 
+/// The slices of `parts` that remain without their command records.
+pub fn without_commands(parts: &[Bytes]) -> Result<Vec<Bytes>, ScanError> {
+    let mut kept = Vec::with_capacity(parts.len());
+    for part in parts {
+        let (mut records, mut start) = (RecordScanner::new(part), 0);
+        while let Some((span, fields)) = records.next_fields().transpose()? {
+            if fields.has_empty_name {
+                kept.extend((start < span.start).then(|| part.slice(start..span.start)));
+                start = span.end;
+            }
+        }
+        kept.extend((start < part.len()).then(|| part.slice(start..)));
+    }
+    Ok(kept)
+}
+
 /// Limits of one reply. The default is the most that a batch may ever hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CutLimits {

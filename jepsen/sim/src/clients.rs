@@ -110,6 +110,8 @@ impl Clients {
         self.phase.send_replace(Phase::Working);
         let watches = self.world.watches.as_ref();
         let watches = watches.map(|it| (it, it.start(&basins, &self.world)));
+        let queues = self.world.queues.as_ref();
+        let queues = queues.map(|it| (it, it.start(&basins, &self.world)));
         let (stop, stopped) = watch::channel(false);
         let pulse = Pulse::default();
         let setting = Setting {
@@ -195,6 +197,12 @@ impl Clients {
         }
         if let Some(brief) = brief {
             brief.finish(self.world.recovery.has_begun()).await?;
+        }
+        if let Some((queues, clients)) = queues {
+            queues
+                .check(&basins, clients, &self.world)
+                .await
+                .context("queues")?;
         }
         if let Some((watches, _clients)) = watches {
             watches.check(&basins[0], None, &self.world).await?;

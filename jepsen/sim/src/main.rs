@@ -30,6 +30,7 @@ mod log;
 mod network;
 mod operator;
 mod progress;
+mod queues;
 mod recovery;
 mod releases;
 mod replacement;
@@ -258,6 +259,11 @@ struct RunArgs {
     #[arg(long)]
     watches: Option<bool>,
 
+    /// Whether workers handle some streams through queues [default: drawn from the seed, unless the faults or a series are
+    /// given]
+    #[arg(long)]
+    queues: Option<bool>,
+
     /// Whether nodes have tiny limits: one or two chunks in flight, little room for appends, and other timeouts
     /// [default: drawn from the seed, unless the faults are given]
     #[arg(long)]
@@ -387,6 +393,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         lifetimes: args.lifetimes,
         erasure: args.erasure,
         watches: args.watches,
+        queues: args.queues,
         tight: args.tight,
         backups: args.backups,
         layout: args.layout,
@@ -522,6 +529,9 @@ impl RunArgs {
         }
         if let Some(erasure) = self.erasure {
             add("--erasure", erasure.to_string());
+        }
+        if let Some(queues) = self.queues {
+            add("--queues", queues.to_string());
         }
         if let Some(watches) = self.watches {
             add("--watches", watches.to_string());

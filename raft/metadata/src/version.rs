@@ -145,6 +145,8 @@ features! {
     AccountActors since 6,
     /// Objects that hold removed records are marked, and rewritten by a deadline.
     Erasure since 6,
+    /// Streams can be queues.
+    Queues since 6,
 }
 
 impl Version {

@@ -2,7 +2,7 @@
 
 use millrace_api::id::StreamId;
 use millrace_api::segment::SegmentObjectId;
-use millrace_metadata::state::table::{SegmentObjects, Streams, Table};
+use millrace_metadata::state::table::{QueueRows, SegmentObjects, Streams, Table};
 use tokio::sync::watch;
 
 use super::Meta;
@@ -25,7 +25,20 @@ impl Meta {
         })
     }
 
-    /// Signals that watches may have been created or deleted.
+    /// Follows the rows of queues, by queue and stream.
+    pub fn changed_queue_rows(&self) -> ChangeFeed<(StreamId, StreamId)> {
+        self.shared
+            .machine
+            .feeds()
+            .follow_under::<QueueRows>(QueueRows::PREFIX, |_, _| true)
+    }
+
+    /// Signals that the rows of queues may have changed.
+    pub fn queues_changed(&self) -> watch::Receiver<()> {
+        self.shared.machine.queues.subscribe()
+    }
+
+    /// Signals that watches or queues may have been created or deleted.
     pub fn watches_changed(&self) -> watch::Receiver<()> {
         self.shared.machine.watches.subscribe()
     }

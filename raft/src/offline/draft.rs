@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use millrace_metadata::apply::update_index;
+use millrace_api::bug::{Bug, planted};
+use millrace_metadata::apply::{queue, update_index};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::kv::{Pair, Read};
@@ -40,10 +41,13 @@ impl Draft {
         self.state.commit(changes)
     }
 
-    /// Commits what `edit` writes, unless it fails, and keeps the stream index current.
+    /// Commits what `edit` writes, unless it fails, and keeps queues and the stream index current.
     pub fn edit<T>(&self, edit: impl FnOnce(&mut Txn<'_>) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let mut txn = Txn::new(self);
         let result = edit(&mut txn)?;
+        if !planted(Bug::QueueRecoveryWithoutRow) {
+            queue::follow(&mut txn)?;
+        }
         update_index(&mut txn)?;
         self.commit(txn.into_changes())?;
         Ok(result)

@@ -46,6 +46,7 @@ trait Follower: Send {
 
 struct OfTable<T: Table, F> {
     feed: Weak<Mutex<Changed<T::Key>>>,
+    prefix: &'static [u8],
     is_wanted: F,
 }
 
@@ -59,10 +60,10 @@ where
     }
 
     fn pick(&self, changes: &Changes) -> Option<Note> {
-        let first: (Family, Vec<u8>) = (T::FAMILY, Vec::new());
+        let first: (Family, Vec<u8>) = (T::FAMILY, self.prefix.to_vec());
         let rows = changes
             .range(first..)
-            .take_while(|((family, _), _)| *family == T::FAMILY);
+            .take_while(|((family, key), _)| *family == T::FAMILY && key.starts_with(self.prefix));
         // A key that does not parse belongs to another table of the family.
         let wanted = rows.filter_map(|((_, key), row)| {
             let key = T::parse_key(key).ok()?;
@@ -104,11 +105,27 @@ impl Feeds {
     where
         T: Table<Key: Ord + Send + 'static> + 'static,
     {
+        self.follow_under::<T>(&[], is_wanted)
+    }
+
+    /// The same for a table that shares its family, and whose keys have this prefix.
+    pub fn follow_under<T>(
+        &self,
+        prefix: &'static [u8],
+        is_wanted: impl Fn(&T::Key, Option<&[u8]>) -> bool + Send + 'static,
+    ) -> ChangeFeed<T::Key>
+    where
+        T: Table<Key: Ord + Send + 'static> + 'static,
+    {
         let changed = Arc::new(Mutex::new(Changed::All));
         let feed = Arc::downgrade(&changed);
         let mut followers = self.0.lock();
         followers.retain(|follower| !follower.is_dropped());
-        followers.push(Box::new(OfTable::<T, _> { feed, is_wanted }));
+        followers.push(Box::new(OfTable::<T, _> {
+            feed,
+            prefix,
+            is_wanted,
+        }));
         ChangeFeed(changed)
     }
 

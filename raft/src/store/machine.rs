@@ -16,7 +16,7 @@ use millrace_metadata::command::{Command, Response, StateChecksum};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::memo::Memo;
-use millrace_metadata::state::table::{ACCOUNT, Outboxes, WatchPrefixes, WatchRevisions};
+use millrace_metadata::state::table::{ACCOUNT, Outboxes, QUEUE, WatchPrefixes, WatchRevisions};
 use millrace_metadata::state::txn::{Changes, Txn};
 use millrace_metadata::version::{TooNew, Version};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -66,6 +66,8 @@ pub struct Machine {
     pub(crate) watches: watch::Sender<()>,
     /// Signals that their outboxes may have changed.
     pub(crate) outboxes: watch::Sender<()>,
+    /// Signals that the rows of queues may have changed.
+    pub(crate) queues: watch::Sender<()>,
     /// Signals that the rows of the account may have changed.
     pub(crate) account: watch::Sender<()>,
     /// Number of snapshots begun so far, for the names of their directories.
@@ -123,6 +125,7 @@ impl Machine {
             channels: watch::Sender::new(applied),
             watches: watch::Sender::new(()),
             outboxes: watch::Sender::new(()),
+            queues: watch::Sender::new(()),
             account: watch::Sender::new(()),
             begun: AtomicU64::new(0),
             checksums: Mutex::default(),
@@ -142,6 +145,7 @@ impl Machine {
         self.feeds.reset();
         self.watches.send_replace(());
         self.outboxes.send_replace(());
+        self.queues.send_replace(());
         self.account.send_replace(());
         self.applied.send_replace(index);
         self.channels.send_replace(index);
@@ -281,6 +285,7 @@ impl Machine {
         self.feeds.reset();
         self.watches.send_replace(());
         self.outboxes.send_replace(());
+        self.queues.send_replace(());
         self.account.send_replace(());
         self.openings.missed();
         self.applied.send_replace(snapshot.index());
@@ -353,6 +358,7 @@ impl Machine {
             (WatchPrefixes::PREFIX, &self.watches),
             (WatchRevisions::PREFIX, &self.watches),
             (Outboxes::PREFIX, &self.outboxes),
+            (QUEUE, &self.queues),
             (ACCOUNT, &self.account),
         ]
         .map(|(prefix, signal)| has_system_key(&changes, prefix).then_some(signal));

@@ -346,5 +346,10 @@ fn check_tables(codecs: &mut Codecs) {
     table::<OutboxShares>(codecs, "OutboxShare", number);
     table::<WatchRevisions>(codecs, "WatchRevision", basin);
     table::<PrefixNodes>(codecs, "PrefixNode", (Tree { number, basin }, b"s/".to_vec()));
+    table::<QueueTotalsTable>(codecs, "QueueTotals", ());
+    table::<QueueStates>(codecs, "QueueState", stream);
+    table::<QueueRows>(codecs, "QueueRow", (stream, StreamId(13)));
+    table::<QueueTickets>(codecs, "QueueTicket", (stream, number));
+    table::<QueueTimers>(codecs, "QueueTimer", (stream, number, StreamId(13)));
     table::<BasinBytes>(codecs, "BasinBytes", basin);
 }

@@ -17,6 +17,7 @@
 //!
 //! Left out: which node owns a channel (`cluster`), and the requests of clients (`frontend`).
 
+pub mod acked_tails;
 pub mod admission;
 pub(crate) mod append_queue;
 pub mod brought;

@@ -225,7 +225,7 @@ impl ChannelTask {
         let mut stopped = rare(Box::pin(self.stop.clone().cancelled_owned()));
         let mut now = Instant::now();
         let mut log_retry_at = now;
-        // The previous owner's last prompt events may be lost.
+        // The previous owner's last prompt events and wake-ups may be lost.
         if self.watching.has_watches() {
             self.state.flush_records_soon();
         }

@@ -1,4 +1,5 @@
-//! Turns a channel's acknowledgements into [prompt events](crate::prompt).
+//! Turns a channel's acknowledgements into [prompt events](crate::prompt) for watches, and into
+//! [noted tails](crate::acked_tails) for queues.
 //!
 //! Each active stream remembers its watches until those of its basin change, so most appends read no metadata.
 
@@ -14,6 +15,7 @@ use millrace_raft::group::Meta;
 use rustc_hash::FxHashMap;
 use tokio::sync::watch;
 
+use crate::acked_tails::{AckedTails, QueueKey};
 use crate::prompt::PromptEvents;
 use crate::state::ChannelState;
 use crate::streamlet::Streamlet;
@@ -30,11 +32,13 @@ pub struct Watchers {
 struct Watched {
     identity: Identity,
     watches: Vec<(StreamId, Shares)>,
+    queues: Vec<QueueKey>,
 }
 
 pub struct Watching {
     meta: Meta,
     events: Arc<PromptEvents>,
+    tails: Arc<AckedTails>,
     changed: watch::Receiver<()>,
     /// Counts the changes of the cluster's watches, from 1.
     generation: u64,
@@ -44,12 +48,13 @@ pub struct Watching {
 }
 
 impl Watching {
-    pub fn new(meta: Meta, events: Arc<PromptEvents>) -> Self {
+    pub fn new(meta: Meta, events: Arc<PromptEvents>, tails: Arc<AckedTails>) -> Self {
         let mut changed = meta.watches_changed();
         changed.mark_changed();
         Self {
             meta,
             events,
+            tails,
             changed,
             generation: 0,
             has_watches: false,
@@ -57,14 +62,18 @@ impl Watching {
         }
     }
 
-    /// Whether the cluster has any watch.
+    /// Whether the cluster has any watch or queue.
     pub(crate) fn has_watches(&mut self) -> bool {
         if self.changed.has_changed().unwrap_or(false) {
             self.changed.mark_unchanged();
             self.generation += 1;
             self.revisions = FxHashMap::default();
             // After an error, `update` reports it.
-            self.has_watches = !self.meta.state().watch_totals().is_ok_and(|it| it.watches == 0);
+            self.has_watches = !self
+                .meta
+                .state()
+                .watch_totals()
+                .is_ok_and(|it| it.watches + it.queues == 0);
         }
         self.has_watches
     }
@@ -104,14 +113,18 @@ impl Watching {
             // The revision comes first, so that the watches are at least as new.
             revision = state.watch_revision(record.basin)?.map(|it| (record.basin, it));
             let mut watches = state.watches_of(record.basin, &record.name)?;
-            watches.retain(|(_, watch)| record.is_watchable() && !watch.outbox_only);
-            watched = (!watches.is_empty()).then(|| {
+            let mut queues = state.queues_of(record.basin, &record.name)?;
+            for list in [&mut watches, &mut queues] {
+                list.retain(|(_, watch)| record.is_watchable() && !watch.outbox_only);
+            }
+            watched = (watches.len() + queues.len() > 0).then(|| {
                 let watches = watches
                     .iter()
                     .map(|(id, watch)| (*id, watch.shares(record.basin)));
                 Box::new(Watched {
                     identity: record.identity(),
                     watches: watches.collect(),
+                    queues: queues.iter().map(|(id, _)| (record.basin, *id)).collect(),
                 })
             });
         }
@@ -131,9 +144,20 @@ impl Watching {
     }
 
     fn push(&self, stream: StreamId, streamlet: &Streamlet) {
-        let Some(Watched { identity, watches }) = streamlet.watchers.watched.as_deref() else {
+        let Some(Watched {
+            identity,
+            watches,
+            queues,
+        }) = streamlet.watchers.watched.as_deref()
+        else {
             return;
         };
+        for queue in queues {
+            self.tails.note(*queue, stream, streamlet.tail().seq_num);
+        }
+        if watches.is_empty() {
+            return;
+        }
         let mut queues = self.events.queues.lock();
         if queues.is_empty() {
             self.events.arrived.notify_one();

@@ -96,7 +96,9 @@ async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) ->
     let (mut has_source_streams, mut has_client_streams) = (false, false);
     let mut listing = Listing::of_both(copier, basin);
     while let Some(pair) = listing.next_pair().await? {
-        has_source_streams |= pair.source.is_some_and(|it| it.watch.is_none())
+        has_source_streams |= pair
+            .source
+            .is_some_and(|it| it.watch.is_none() && it.queue.is_none())
             && copier.selection.has_stream(basin, &pair.name);
         match pair
             .target

@@ -20,7 +20,7 @@ use crate::keys::Keys;
 use crate::progress::Progress;
 use crate::select::Selection;
 use crate::sweep::Tally;
-use crate::watches;
+use crate::{queues, watches};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -39,6 +39,8 @@ pub struct Copier {
     pub target_has_durable: bool,
     pub target_has_watches: bool,
     pub watches: Mutex<Vec<watches::Pending>>,
+    pub target_has_queues: bool,
+    pub queues: Mutex<Vec<queues::Pending>>,
     pub selection: Selection,
     pub keys: Keys,
     pub console: Console,
@@ -96,6 +98,8 @@ impl Copier {
             target_has_durable: false,
             target_has_watches: false,
             watches: Mutex::default(),
+            target_has_queues: false,
+            queues: Mutex::default(),
             selection: Selection {
                 basins: args.basins.clone(),
                 excluded: args.exclude.clone(),
@@ -112,6 +116,7 @@ impl Copier {
         let support = copier.support(&copier.target).await?;
         copier.imports = !copier.args.renumber && copier.target_imports(support)?;
         copier.target_has_watches = support.is_some_and(|it| it.watches_enabled);
+        copier.target_has_queues = support.is_some_and(|it| it.queues_enabled);
         copier.target_has_durable = support.is_some_and(|it| it.durable_streams_enabled);
         if mode != Mode::Abandon {
             let support = copier.support(&copier.source).await?;

@@ -22,6 +22,7 @@ mod keys;
 mod listing;
 mod modes;
 mod progress;
+mod queues;
 mod records;
 mod report;
 mod retention;

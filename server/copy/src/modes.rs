@@ -17,7 +17,7 @@ use crate::report::{self, Outcome};
 use crate::select::Name;
 use crate::stream::Step;
 use crate::sweep::{self, Tally};
-use crate::watches;
+use crate::{queues, watches};
 
 /// Between two visits of busy streams.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
@@ -206,8 +206,10 @@ async fn finish(copier: &Arc<Copier>, basins: &[Arc<Basin>]) -> Result<Outcome> 
     for basin in &current {
         copier.retry(|| basins::configure(copier, basin)).await?;
     }
+    let queues = queues::create_pending(copier).await.context(REFUSED)?;
     let opened = pass(copier, &current, Step::Open, "opening", "").await;
     opened.context("the cut-over is incomplete; run --finish again")?;
+    queues::transfer(copier, &queues).await?;
     watches::create_pending(copier).await?;
     for basin in &current {
         copier.retry(|| basins::release(copier, &basin.name)).await?;

@@ -86,7 +86,7 @@ async fn create(
     }: &Pending,
 ) -> Result<()> {
     let target = StreamApi::new(&copier.target, basin, name);
-    match target.create(config.clone(), Some(spec.clone())).await {
+    match target.create(config.clone(), Some(spec.clone()), None).await {
         Err(error) if error.is_being_deleted() => Err(Error::Temporary(error.to_string())),
         Err(_) if exists(copier, basin, name, spec).await? => Ok(()),
         created => created,

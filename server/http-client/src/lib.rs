@@ -9,6 +9,7 @@ mod connect;
 mod error;
 mod list;
 mod messages;
+mod queue;
 mod records;
 mod resend;
 mod session;

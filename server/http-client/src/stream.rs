@@ -2,8 +2,8 @@
 
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamExport,
-    StreamImport, TailResponse, WatchSpec,
+    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, QueueSpec, StreamConfig,
+    StreamExport, StreamImport, TailResponse, WatchSpec,
 };
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -224,11 +224,17 @@ impl StreamApi {
         }
     }
 
-    pub async fn create(&self, config: StreamConfig, watch: Option<WatchSpec>) -> Result<()> {
+    pub async fn create(
+        &self,
+        config: StreamConfig,
+        watch: Option<WatchSpec>,
+        queue: Option<QueueSpec>,
+    ) -> Result<()> {
         let body = CreateStreamRequest {
             stream: self.name.clone(),
             config: Some(config),
             watch,
+            queue,
         };
         let request = self.endpoint.in_basin(&self.basin, Method::POST, "streams");
         request.json(&body).fetch().await.map(drop)

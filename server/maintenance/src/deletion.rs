@@ -12,14 +12,17 @@
 //!
 //! A stream that cannot be purged yet does not delay the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
-use millrace_metadata::command::{BULK_STREAMS_MAX, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams};
+use millrace_metadata::command::{
+    BULK_STREAMS_MAX, ChangeQueues, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams, QueueChange,
+    QueueItem,
+};
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
@@ -49,6 +52,8 @@ const MARK_PAUSE: Duration = Duration::from_millis(5);
 const PAGE: usize = if cfg!(test) { 2 } else { 2 * BULK_STREAMS_MAX };
 /// Streams that are purged at a time: their commands travel together.
 const PURGES: usize = 64;
+/// Steps of purging queues before other streams have their turn.
+const QUEUE_PURGES: usize = 64;
 
 pub struct Deletion {
     pub node: NodeId,
@@ -138,6 +143,7 @@ impl Deletion {
             // Decided only here: a stream that becomes due meanwhile waits for the next round's batch.
             own.retain(|stream| stream.open.is_some() || self.is_due(stream));
             let left = self.purge_together(own).await?;
+            self.purge_queues(&left).await?;
             stream::iter(left)
                 .map(|stream| self.purge_stream(stream, round))
                 .buffer_unordered(PURGES)
@@ -170,6 +176,30 @@ impl Deletion {
             left.extend(self.meta.state().stream_by_id(id)?);
         }
         Ok(left)
+    }
+
+    /// Removes the rows of deleted queues, one small entry at a time. Large queues continue in the next round.
+    async fn purge_queues(&self, streams: &[StreamRecord]) -> Result<(), MetaError> {
+        let mut queues: VecDeque<_> = streams
+            .iter()
+            .filter(|it| it.is_queue())
+            .map(|it| it.id)
+            .collect();
+        for _ in 0..QUEUE_PURGES.max(queues.len()) {
+            let Some(queue) = queues.pop_front() else { break };
+            let items = vec![QueueItem {
+                queue,
+                change: QueueChange::Purge,
+            }];
+            self.meta
+                .propose(ChangeQueues {
+                    items,
+                    now_ms: self.env.now_ms(),
+                })
+                .await?;
+            queues.extend(self.meta.state().queue_state(queue)?.map(|_| queue));
+        }
+        Ok(())
     }
 
     async fn purge_stream(&self, stream: StreamRecord, round: &Round) -> Result<(), MetaError> {

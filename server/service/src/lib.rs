@@ -8,7 +8,7 @@
 //! A [`context::RequestContext`] accompanies each request all the way.
 //! [`audit`] notes what callers change. [`cipher`] encrypts and decrypts what clients give a key for.
 //! [`clusters`] connects to the other clusters of an account, and [`account`] has the operations that span them.
-//! [`watches`] builds on [`operations`].
+//! [`watches`] and [`queues`] build on [`operations`].
 //! [`traffic`] counts requests and writes the access log.
 //!
 //! [`operations`] has the operations, in domain types, and [`access`] lets each caller do what they may. `http` and
@@ -27,6 +27,8 @@ pub mod context;
 mod ending;
 mod metadata;
 pub mod operations;
+mod queue_inbox;
+pub mod queues;
 pub mod session;
 pub mod traffic;
 pub mod watches;

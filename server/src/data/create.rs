@@ -5,9 +5,10 @@ use millrace_api::config::Patch;
 use millrace_api::durable::ContentType;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    ListBasinsResponse, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo, StreamReconfiguration, WatchSpec,
-    parse,
+    ListBasinsResponse, QueueSpec, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo, StreamReconfiguration,
+    WatchSpec, parse,
 };
+use millrace_api::limits::QUEUE_ATTEMPTS_DEFAULT;
 use millrace_api::name::LocationName;
 use millrace_copy::Name;
 use millrace_http_client::{Error, Refusal};
@@ -62,6 +63,17 @@ pub struct CreateArgs {
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["content_type", "ttl", "expires_at"])]
     watch: Option<String>,
 
+    /// For a stream: make it a queue, from which workers claim the new records of all streams with this name prefix
+    ///
+    /// The prefix is written as for --watch. See `millrace help work`.
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["content_type", "ttl", "expires_at", "watch"])]
+    queue: Option<String>,
+
+    /// For a queue: park a stream after this many failures without progress
+    #[arg(long, value_name = "COUNT", requires = "queue", default_value_t = QUEUE_ATTEMPTS_DEFAULT,
+          value_parser = clap::value_parser!(u32).range(1..))]
+    max_attempts: u32,
+
     #[command(flatten)]
     config: ConfigArgs,
 
@@ -71,6 +83,19 @@ pub struct CreateArgs {
 
     #[command(flatten)]
     pub connection: Connection,
+}
+
+impl CreateArgs {
+    /// `watch` or `queue`, and the prefix.
+    fn coverage(&self) -> Option<(&'static str, &str)> {
+        let watch = self.watch.as_deref().map(|prefix| ("watch", prefix));
+        watch.or(self.queue.as_deref().map(|prefix| ("queue", prefix)))
+    }
+}
+
+fn coverage_of(info: &StreamInfo) -> Option<(&'static str, &str)> {
+    let watch = info.watch.as_ref().map(|it| ("watch", it.prefix.as_str()));
+    watch.or(info.queue.as_ref().map(|it| ("queue", it.prefix.as_str())))
 }
 
 fn content_type(text: &str) -> std::result::Result<ContentType, &'static str> {
@@ -87,8 +112,8 @@ pub async fn run(args: CreateArgs) -> Result<()> {
                 Exit::Invalid.because("--content-type, --ttl and --expires-at apply only to a stream")
             );
         }
-        (None, _) if args.watch.is_some() => {
-            return Err(Exit::Invalid.because("--watch applies only to a stream"));
+        (None, _) if let Some((kind, _)) = args.coverage() => {
+            return Err(Exit::Invalid.because(format!("--{kind} applies only to a stream")));
         }
         (Some(_), _) if args.location.is_some() => {
             return Err(Exit::Invalid.because("--location applies only to a basin"));
@@ -96,8 +121,8 @@ pub async fn run(args: CreateArgs) -> Result<()> {
         (Some(path), true) => create_durable(&args, &path).await?,
         (_, false) => create_plain(&args).await?,
     };
-    if let (Some(prefix), Some(path), false) = (&args.watch, StreamPath::of(&args.name), is_new) {
-        require_watch(&args, &path, prefix).await?;
+    if let (Some(coverage), Some(path), false) = (args.coverage(), StreamPath::of(&args.name), is_new) {
+        require_coverage(&args, &path, coverage).await?;
     }
     let name = described(&args.name);
     let mut text = match (is_new, args.expires_at) {
@@ -115,15 +140,18 @@ pub async fn run(args: CreateArgs) -> Result<()> {
         if let Some(prefix) = &args.watch {
             text += &format!(", which watches the prefix {prefix:?}");
         }
+        if let Some(prefix) = &args.queue {
+            text += &format!(", a queue for the prefix {prefix:?}");
+        }
         text += &args.config.durations();
     } else if !args.if_not_exists {
         return Err(Exit::Conflict.because(text));
     }
-    if let Some(prefix) = &args.watch
+    if let Some((kind, prefix)) = args.coverage()
         && let Some(mistake) = prefixes::mistake(prefix, Some(args.name.basin.as_str()))
     {
         note(&format!(
-            "millrace: warning: {mistake} A watch's prefix cannot change, so delete the watch to correct it"
+            "millrace: warning: {mistake} A {kind}'s prefix cannot change, so delete the {kind} to correct it"
         ));
     }
     let value = json!({"created": is_new});
@@ -180,6 +208,12 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
     if let Some(prefix) = &args.watch {
         body["watch"] = json!(WatchSpec::new(prefix));
     }
+    if let Some(prefix) = args.queue.clone() {
+        body["queue"] = json!(QueueSpec {
+            prefix,
+            max_attempts: args.max_attempts
+        });
+    }
     if let Some(location) = &args.location {
         body["location"] = json!(location);
     }
@@ -190,10 +224,12 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
     };
     match at_most_once(async || request().json(&body).fetch().await).await {
         Ok(reply)
-            if args.watch.is_some() && !parse(&reply).is_ok_and(|it: StreamInfo| it.watch.is_some()) =>
+            if args.coverage().is_some() && !parse(&reply).is_ok_and(|it| coverage_of(&it).is_some()) =>
         {
-            Err(Exit::Other
-                .because("the server does not support watches and created a plain stream; delete it"))
+            let kinds = if args.queue.is_some() { "queues" } else { "watches" };
+            Err(Exit::Other.because(format!(
+                "the server does not support {kinds} and created a plain stream; delete it"
+            )))
         }
         Ok(_) => Ok(true),
         Err(error) if args.if_not_exists && error.has_code(ErrorCode::ResourceAlreadyExists) => {
@@ -247,19 +283,24 @@ async fn require_location(args: &CreateArgs, location: &LocationName, refusal: &
     }
 }
 
-/// Fails unless the existing stream watches this prefix. Its readers would otherwise wait for events that never come.
-async fn require_watch(args: &CreateArgs, path: &StreamPath, prefix: &str) -> Result<()> {
+/// Fails unless the existing stream is of this kind and prefix. Its users would otherwise wait for ever.
+async fn require_coverage(args: &CreateArgs, path: &StreamPath, (kind, prefix): (&str, &str)) -> Result<()> {
     let info = args
         .connection
         .endpoint()
         .await?
         .stream_info(&path.basin, &path.stream)
         .await?;
-    if info.and_then(|it| it.watch).is_some_and(|it| it.prefix == prefix) {
+    if info.as_ref().and_then(coverage_of) == Some((kind, prefix)) {
         return Ok(());
     }
+    let differs = if args.queue.is_some() {
+        "is not a queue for"
+    } else {
+        "does not watch"
+    };
     Err(Exit::Conflict.because(format!(
-        "stream {path} already exists, but does not watch the prefix {prefix:?}"
+        "stream {path} already exists, but {differs} the prefix {prefix:?}"
     )))
 }
 

@@ -27,7 +27,7 @@ use super::args::{StreamPath, basin_and_prefix};
 use super::connection::{Connection, Stream};
 use super::failure::{Exit, Result};
 use super::retry::{self, RETRY_FOR};
-use super::{note, print, print_json};
+use super::{note, print, print_fields, print_json};
 
 /// List basins, or the streams of a basin
 ///
@@ -193,7 +193,8 @@ impl<'a> Pages<'a> {
 /// Show a basin's or stream's configuration, and what the stream holds
 ///
 /// The record count includes fence, trim and close commands, and the last write is the last record's
-/// timestamp. With --json, timestamps are in Unix milliseconds.
+/// timestamp. With --json, timestamps are in Unix milliseconds. For a queue, it shows the counts and
+/// the first streams that have work, with their lag, attempts and errors.
 #[derive(Args)]
 pub struct ShowArgs {
     /// The basin or stream to show
@@ -253,6 +254,9 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
         Err(failure) if failure.exit == Exit::Denied => None,
         info => info?,
     };
+    if let Some(spec) = info.as_ref().and_then(|it| it.queue.as_ref()) {
+        return super::queue::show(stream, spec, json).await;
+    }
     let (created_at, cipher) = info.as_ref().map(|it| (it.created_at, it.cipher)).unzip();
     let summary = info.as_ref().and_then(|it| it.summary.as_ref());
     let durable = info.as_ref().map(|it| it.durable.clone()).unwrap_or_default();
@@ -304,14 +308,6 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
         ("class in effect", summary.map(|it| it.storage_class.to_string())),
         ("encryption", cipher.map(encryption)),
     ])
-}
-
-/// Leaves out unknown values.
-fn print_fields(fields: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Result<()> {
-    let lines = fields
-        .into_iter()
-        .filter_map(|(name, value)| Some(format!("{name:<18}{}\n", printable::line(&value?))));
-    print(lines.collect::<String>())
 }
 
 /// The retention of a basin's new streams.

@@ -1,4 +1,5 @@
-//! The data commands: `list`, `create`, `update`, `show`, `append`, `read`, `trim`, `close` and `delete`.
+//! The data commands: `list`, `create`, `update`, `show`, `append`, `read`, `trim`, `close` and `delete`, and `work`
+//! and `seek` for queues.
 //!
 //! They use S2's HTTP API, so they work with any of its servers. Records and results go to standard output; progress,
 //! confirmations and errors to standard error.
@@ -13,6 +14,7 @@ mod describe;
 mod failure;
 mod json_line;
 mod manage;
+mod queue;
 mod read;
 mod retry;
 mod update;
@@ -41,6 +43,8 @@ pub enum Command {
     Trim(manage::TrimArgs),
     Close(manage::CloseArgs),
     Delete(manage::DeleteArgs),
+    Work(queue::work::WorkArgs),
+    Seek(queue::seek::SeekArgs),
 }
 
 impl Command {
@@ -55,6 +59,8 @@ impl Command {
             Self::Trim(args) => (&args.connection, &args.stream.basin),
             Self::Close(args) => (&args.connection, &args.stream.basin),
             Self::Delete(args) => (&args.connection, &args.name.basin),
+            Self::Work(args) => (&args.connection, &args.queue.basin),
+            Self::Seek(args) => (&args.connection, &args.queue.basin),
         };
         Some((connection.clone(), basin.clone()))
     }
@@ -105,6 +111,8 @@ fn execute(command: Command) -> Result<()> {
                 Command::Trim(args) => manage::trim(args).await,
                 Command::Close(args) => manage::close(args).await,
                 Command::Delete(args) => manage::delete(args).await,
+                Command::Work(args) => queue::work::run(args).await,
+                Command::Seek(args) => queue::seek::run(args).await,
             }
         })
 }
@@ -118,6 +126,14 @@ fn print(bytes: impl AsRef<[u8]>) -> Result<()> {
 
 fn print_json(value: &Value) -> Result<()> {
     print(printable::json(&value.to_string()) + "\n")
+}
+
+/// Leaves out unknown values.
+fn print_fields(fields: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Result<()> {
+    let lines = fields
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name:<18}{}\n", printable::line(&value?))));
+    print(lines.collect::<String>())
 }
 
 fn note(line: &str) {

@@ -115,6 +115,7 @@ class NodeTest(unittest.TestCase):
         self.basins_and_streams()
         self.records()
         self.watches()
+        self.queues()
         self.imports()
         self.tokens()
         self.usage_and_monitoring()
@@ -167,6 +168,18 @@ class NodeTest(unittest.TestCase):
         self.assertEqual(self.call("createStream", 201, {"stream": "inbox", "watch": watch})["watch"], watch)
         page = self.call("listWatched", stream="inbox", prefix="e", start_after="e", limit=1)
         self.assertEqual([(state["stream"], state["tail"]) for state in page["streams"]], [("eu", 2)])
+
+    def queues(self) -> None:
+        self.call("createStream", 201, {"stream": "jobs", "queue": {"prefix": "logs/", "max_attempts": 1}})
+        streams = [{"stream": "logs/eu", "next": 0}, {"stream": "logs/none"}]
+        self.assertEqual(len(self.call("seek", 200, {"streams": streams}, stream="jobs")["refused"]), 1)
+        job = self.call("claim", 200, {"wait": 20, "lease_secs": 60, "count": 1}, stream="jobs")
+        self.call("extend", 204, {"lease": job["lease"]}, stream="jobs")
+        self.call("ack", 204, {"lease": job["lease"], "next": job["next"]}, stream="jobs")
+        self.call("fail", 409, {"lease": job["lease"]}, stream="jobs")
+        self.call("fail", 204, {"lease": self.call("claim", stream="jobs")["lease"], "error": "no"}, stream="jobs")
+        self.call("claim", 204, {"wait": 0}, stream="jobs")
+        self.assertEqual(self.call("listWatched", stream="jobs", state="parked")["streams"][0]["error"], "no")
 
     def imports(self) -> None:
         # A fork with an expiry fills the nested objects of an export.

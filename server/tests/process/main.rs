@@ -11,6 +11,7 @@ mod locations;
 mod monitoring;
 mod operate;
 mod port;
+mod queues;
 mod recover;
 mod start;
 mod storage;

@@ -170,6 +170,12 @@ impl Cell {
                 .map(|it| it.restored(&meta))
                 .transpose()?;
             self.use_streams(oracle, during).await?;
+            if let Some(queues) = &self.world.queues {
+                queues
+                    .check_restored(&self.basin()?, &meta, during.end)
+                    .await
+                    .context("queues")?;
+            }
             must_be_indexed(&meta).await?;
             let again = backups.create(TARGET_URL).await;
             let again = again.context("the restored node takes no backup")?;

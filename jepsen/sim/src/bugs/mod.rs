@@ -319,6 +319,7 @@ fn judge(finding: &str) -> &'static str {
         () if finding.starts_with("backup:") => "backups",
         () if finding.starts_with("expiry:") => "expiry",
         () if finding.starts_with("watches:") => "watches",
+        () if finding.starts_with("queues:") => "queues",
         () if finding.starts_with("locations:") => "locations",
         () if finding.starts_with("recover:") => "recovery",
         () if has("not linearizable") => "history",

@@ -205,6 +205,13 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::OutboxForgottenEarly => ("plain", Rounds("store-down:1:1-2.5,crash-all:1:2.4-2.8", 5.0)),
         Bug::EventWhileUndecided => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
         Bug::OverflowKeepsEpoch => ("plain", Drawn("crash")),
+        Bug::QueueRowAtNewTail
+        | Bug::QueueStaleLease
+        | Bug::QueueAheadDeleted
+        | Bug::QueueWakeLost
+        | Bug::QueueRestoreKeepsPosition
+        | Bug::QueueRecoveryWithoutRow => ("plain", Drawn("none")),
+        Bug::QueueReadByName => ("plain", Drawn("hold,pause")),
         Bug::NameFreedWhileDeleting
         | Bug::MirrorDropsBasin
         | Bug::CopyKeepsTokens
@@ -311,6 +318,9 @@ pub(super) fn place(bug: Bug) -> Setup {
             _ if bug == Bug::BackupForgetsMoved => " --backups true --cluster-version 2",
             _ if is_of_the_earlier_move(bug) => " --cluster-version 2",
             _ if is_of_a_recovery_after_moves(bug) => " --recover true --elastic true",
+            _ if bug == Bug::QueueRestoreKeepsPosition => " --queues true --backups true",
+            _ if bug == Bug::QueueRecoveryWithoutRow => " --queues true --recover true",
+            Some("queue") => " --queues true",
             Some("backup" | "prune" | "restore") => " --backups true",
             Some("recovery" | "fence") => " --recover true",
             Some("outbox" | "event" | "overflow") => " --watches true",

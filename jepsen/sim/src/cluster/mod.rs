@@ -35,6 +35,7 @@ use crate::lifetimes::Lifetimes;
 use crate::locations::Site;
 use crate::network::Wires;
 use crate::operator::Orders;
+use crate::queues::Queues;
 use crate::recovery::Recovery;
 use crate::releases::Releases;
 use crate::standalone::{Balancer, Standalone};
@@ -71,6 +72,7 @@ pub struct World {
     /// What the nodes of a cluster apply.
     pub events: Events,
     pub watches: Option<Rc<Watches>>,
+    pub queues: Option<Rc<Queues>>,
 }
 
 impl World {

@@ -112,6 +112,7 @@ impl Cluster {
             recovery: Default::default(),
             events: Events::new(clients.findings.clone()),
             watches: None,
+            queues: None,
         };
         let numbers = site.nodes();
         let shape = Shape {

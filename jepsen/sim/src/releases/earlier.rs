@@ -85,6 +85,11 @@ const SYSTEM_ROWS: &[(&[u8], &str)] = &[
     (b"watch/s", "OutboxShare"),
     (b"watch/v", "WatchRevision"),
     (b"watch/n", "PrefixNode"),
+    (b"queue_totals", "QueueTotals"),
+    (b"queue/s", "QueueState"),
+    (b"queue/r", "QueueRow"),
+    (b"queue/n", "QueueTicket"),
+    (b"queue/t", "QueueTimer"),
 ];
 
 pub struct Earlier {

@@ -21,7 +21,7 @@ use crate::lifetimes::Lifetimes;
 use crate::recovery::{self, Disaster};
 use crate::standalone::Standalone;
 use crate::tight::Tight;
-use crate::{releases, tenants, watches};
+use crate::{queues, releases, tenants, watches};
 
 /// What is drawn about zones depends on the seed with this.
 const ZONES_SEED: u64 = 0x5a4f_4e45;
@@ -58,6 +58,7 @@ pub struct Drawn {
     /// Whether there are machines for workers and caches.
     pub has_guests: bool,
     pub has_watches: bool,
+    pub has_queues: bool,
     pub disaster: Option<Disaster>,
     /// Goes on to draw the faults.
     pub of_faults: SmallRng,
@@ -108,7 +109,10 @@ impl Run {
             && self.elastic != Some(true)
             && chosen != Some(Workload::Durable);
         let stays_at_2 = self.cluster_version.map_or(
-            hands_over && is_half && may_be_older && self.watches != Some(true) && self.erasure != Some(true),
+            hands_over
+                && is_half
+                && may_be_older
+                && ![self.watches, self.queues, self.erasure].contains(&Some(true)),
             |version| version == 2,
         );
         let may_draw_series = is_cluster && draws_faults && self.series.is_none() && !hands_over;
@@ -291,7 +295,7 @@ impl Run {
             self.erasure.or((!draws_erasure).then_some(false)),
             shape,
         );
-        let draws_watches = draws_faults && self.series.is_none() && !stays_at_2 && watches::draw(self.seed);
+        let draws_consumers = draws_faults && self.series.is_none() && !stays_at_2;
         Ok(Drawn {
             workload,
             class,
@@ -301,7 +305,10 @@ impl Run {
             series,
             churns,
             has_guests,
-            has_watches: self.watches.unwrap_or(draws_watches),
+            has_watches: self
+                .watches
+                .unwrap_or(draws_consumers && watches::draw(self.seed)),
+            has_queues: self.queues.unwrap_or(draws_consumers && queues::draw(self.seed)),
             disaster,
             of_faults: drawn,
             of_zones,
@@ -359,6 +366,7 @@ impl Run {
             self.backups,
             self.elastic,
             self.watches,
+            self.queues,
             self.erasure,
         ];
         !wishes.contains(&Some(true))

@@ -34,6 +34,7 @@ use crate::layout::Layout;
 use crate::lifetimes::Builds;
 use crate::network::Wires;
 use crate::progress::Progress;
+use crate::queues::Queues;
 use crate::recovery::{Disaster, Recovery};
 use crate::releases::Releases;
 use crate::schedule::Schedule;
@@ -89,6 +90,8 @@ pub struct Run {
     pub lifetimes: Option<bool>,
     /// See [`watches`](crate::watches). `None`: drawn, if the faults and the series are.
     pub watches: Option<bool>,
+    /// The same for [`queues`](crate::queues).
+    pub queues: Option<bool>,
     /// See [`erasure`](crate::erasure). `None`: drawn, if the faults are.
     pub erasure: Option<bool>,
     /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
@@ -149,6 +152,7 @@ impl Run {
             churns,
             has_guests,
             has_watches,
+            has_queues,
             mut disaster,
             mut of_faults,
             mut of_zones,
@@ -206,6 +210,7 @@ impl Run {
             recovery: Recovery::default(),
             events: Events::new(findings.clone()),
             watches: has_watches.then(|| Rc::new(Watches::new(self.seed, shape.flush_interval))),
+            queues: has_queues.then(|| Rc::new(Queues::new(self.seed, shape.flush_interval))),
         };
         let members = self.nodes as usize;
         let mut nodes = (1..=self.nodes)
@@ -404,6 +409,9 @@ impl Run {
                     && let Err(wrong) = watches.step(now, faults.are_over(now), &serving, &nodes)
                 {
                     findings.add(format!("watches: {wrong}"));
+                }
+                if let Some((queues, faults)) = world.queues.as_ref().zip(faults.as_ref()) {
+                    queues.step(now, faults.are_over(now), &serving, &nodes)?;
                 }
                 let served = nodes.iter().filter_map(|node| Some((node.number, node.owned()?)));
                 invariants.check_owners(&serving, &served.collect(), findings);

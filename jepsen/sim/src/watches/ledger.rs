@@ -99,7 +99,9 @@ impl Ledger {
             );
         }
         for row in &rows {
-            let Some(watch) = &row.watch else { continue };
+            let Some(watch) = row.watch.as_ref().filter(|it| !it.is_queue()) else {
+                continue;
+            };
             let (name, epoch) = (row.name.to_string(), watch.epoch_text());
             if self.watches.get(&name).is_none_or(|(known, _)| *known != epoch) {
                 let before = self

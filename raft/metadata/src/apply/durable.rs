@@ -5,7 +5,7 @@ use millrace_api::config::StreamConfig;
 use millrace_api::id::StreamId;
 
 use super::stream::{self, answer};
-use super::{Outcome, basin, churn, import, placement, purge, quotas, rewrite};
+use super::{Outcome, basin, churn, import, placement, purge, queue, quotas, rewrite};
 use crate::command::{
     ActivateStream, CreateDurableStream, ExpireStream, FinishFork, ForgetProducers, Outcome as Did,
     RenewStream, Response, SetUptime,
@@ -96,6 +96,9 @@ pub fn finish_fork(txn: &mut Txn<'_>, c: &FinishFork) -> Outcome<Response> {
     fork.config = c.config.resolve(&StreamConfig::default());
     fork.deadline_ms = fork.deadline_after(c.now_ms);
     txn.write::<Streams>(&fork.id, &fork);
+    if let Some(next) = c.body_from {
+        queue::rewind(txn, &fork, next)?;
+    }
     answer(Did::Updated, fork)
 }
 
@@ -145,6 +148,7 @@ pub fn expire(txn: &mut Txn<'_>, c: &ExpireStream, index: u64) -> Outcome<Respon
 pub fn forget_producers(txn: &mut Txn<'_>, c: &ForgetProducers, index: u64) -> Outcome<Response> {
     let record = import::live(txn, c.stream)?;
     rewrite::forget_producers(txn, c.stream, c.through, None)?;
+    queue::rewind(txn, &record, c.through)?;
     if txn.version()?.has(Feature::RenewedTags) {
         // The old tag is random, and no other repair of this history has the index.
         let seed = u128::from(record.durable_settings().tags.own) << 64 | u128::from(index);

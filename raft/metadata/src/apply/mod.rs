@@ -24,6 +24,7 @@
 //! | `usage` | what was used, for bills |
 //! | `index` | the stream index, which it also updates after every other command |
 //! | `watch`, `outbox` | watches, and their events, which `outbox` queues after every other command |
+//! | [`queue`] | the positions and leases of queues, which it also updates after every other command |
 //! | `account`, `directory`, `mirror` | an account of several clusters, whose history `account` extends after every other command |
 //! | `legacy` | moves and checksums below cluster version 3 |
 //! | `legacy_watches` | the registry of watches that were created below cluster version 6 |
@@ -52,6 +53,7 @@ mod offers;
 mod outbox;
 mod placement;
 mod purge;
+pub mod queue;
 mod quotas;
 mod retire;
 pub mod rewrite;
@@ -106,6 +108,7 @@ pub fn apply(
     match decide(&mut nested, command, at) {
         Ok(response) => {
             outbox::follow(&mut nested, at.index)?;
+            queue::follow(&mut nested)?;
             account::follow(&mut nested)?;
             update_index(&mut nested)?;
             let changes = nested.into_changes();
@@ -232,6 +235,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::CreateWatch(c) => watch::create(txn, c, index),
         Command::ForgetEvents(c) => outbox::forget(txn, c),
         Command::ForgetOutboxPages(c) => outbox::forget_pages(txn, c, index),
+        Command::ChangeQueues(c) => queue::change(txn, c),
         Command::SetAccount(c) => account::set(txn, c),
         Command::ChangeRoster(c) => account::change_roster(txn, c),
         Command::MirrorAccount(c) => mirror::apply(txn, c),

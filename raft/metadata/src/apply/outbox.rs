@@ -68,6 +68,7 @@ pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
             continue;
         };
         let watches = match new.watch {
+            Some(_) if new.is_queue() => continue,
             Some(_) => vec![id],
             None => finder.watches_of(new.basin, &new.name)?,
         };

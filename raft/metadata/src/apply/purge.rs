@@ -15,7 +15,7 @@ use crate::record::{Deletion, OpenStreamlet, StreamRecord};
 use crate::refused::Refused;
 use crate::state::producers;
 use crate::state::table::{
-    BasinIds, Basins, ChannelStreamlets, Channels, DeletingBasins, DeletingStreams, ReadTable,
+    BasinIds, Basins, ChannelStreamlets, Channels, DeletingBasins, DeletingStreams, QueueStates, ReadTable,
     ReplacedStreams, StoredUsage, StreamNames, Streams, Table,
 };
 use crate::state::txn::Txn;
@@ -115,7 +115,9 @@ pub fn stream(txn: &mut Txn<'_>, c: &PurgeStream) -> Outcome<Response> {
         return Ok(Response::Done);
     };
     let deletion = must_be_over(txn, &stream)?;
-    if first_end(txn, stream.id)?.is_some() {
+    if first_end(txn, stream.id)?.is_some()
+        || (stream.is_queue() && txn.row::<QueueStates>(&stream.id)?.is_some())
+    {
         return Err(Refused::SegmentsLeft.into());
     }
     let name = (stream.basin, stream.name.clone());

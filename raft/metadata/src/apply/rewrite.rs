@@ -195,10 +195,13 @@ pub fn renew_tags(txn: &mut Txn<'_>, id: StreamId, tail: SeqNum, random: u128) -
     Ok(())
 }
 
-/// Registers a watch if necessary, and gives it an epoch that the lost history did not have.
+/// Registers a watch or queue if necessary, and gives a watch an epoch that the lost history did not have.
 pub fn restart_watch(txn: &mut Txn<'_>, id: StreamId, random: u128) -> Result<(), StoreError> {
     let record = stream(txn, id)?;
     watch::update_registry(txn, &record, 0)?;
+    if record.is_queue() {
+        return Ok(());
+    }
     outbox::advance_epoch(txn, id, random as u64 | 1, 0)
 }
 

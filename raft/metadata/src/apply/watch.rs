@@ -1,43 +1,42 @@
-//! Creates watches, and keeps the rows that lead from a stream's name to its watches.
+//! Creates watches and queues, and keeps the rows that lead to them from a stream's name.
 
 use millrace_api::config::StreamConfig;
 use millrace_api::durable::{ContentType, Tags};
+use millrace_api::id::BasinId;
 
 use super::{Outcome, basin, legacy_watches, outbox, quotas, stream};
 use crate::command::{CreateMode, CreateStream, CreateWatch, Outcome as Did, Response};
 use crate::error::StoreError;
-use crate::record::tenant::Pool;
+use crate::record::queue::{QueueState, queue_pools, queue_tree};
+use crate::record::tenant::{Creator, Pool};
 use crate::record::watch::{Watch, watch_tree};
 use crate::record::{DurableSettings, StreamRecord};
 use crate::refused::Refused;
 use crate::state::prefix_tree;
-use crate::state::table::{PrefixNodes, ReadTable, WatchRevisions};
+use crate::state::table::{PrefixNodes, QueueStates, ReadTable, Streams, WatchRevisions};
 use crate::state::txn::Txn;
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Response> {
-    c.watch.spec.validate().map_err(Refused::Invalid)?;
+    c.watch.validate().map_err(Refused::Invalid)?;
     let create = &c.create;
     let config = checked_config(create.config)?;
     stream::must_be_valid(&config)?;
     let basin = basin::active(txn, &create.basin)?;
-    if let Some(found) = stream::lookup(txn, &basin, &create.name)? {
+    if stream::lookup(txn, &basin, &create.name)?.is_some() {
         let response = stream::create(txn, create)?;
-        if create.mode == CreateMode::Ensure && found.watch.is_none_or(|it| it.spec != c.watch.spec) {
-            let why = format!(
-                "stream {:?} exists, but is not a watch with this prefix; delete it first",
-                create.name
-            );
-            return Err(Refused::Invalid(why).into());
-        }
-        return Ok(response);
+        return match create.mode {
+            CreateMode::Ensure => ensure(txn, &c.watch, response),
+            _ => Ok(response),
+        };
     }
     // An importing basin accepts watches, so that a copy has them before its clients arrive.
     let mut watch = c.watch.clone();
     match watch.creator {
         Some(creator) => {
-            must_have_place(txn, creator.pools(basin.id), &watch)?;
-            watch.is_without_deletions = true;
+            must_have_place(txn, pools(&watch, creator, basin.id), &watch)?;
+            watch.is_without_deletions = !watch.is_queue();
         }
+        None if watch.is_queue() => return Err(Refused::Invalid("a queue needs a creator".into()).into()),
         None => legacy_watches::admit(txn, basin.id, &mut watch)?,
     }
     let settings = DurableSettings {
@@ -64,8 +63,38 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
         quotas::streams_must_be_within(txn, basin.id, most)?;
     }
     update_registry(txn, &record, index)?;
-    outbox::announce_epoch(txn, record.id, index)?;
+    if record.is_queue() {
+        txn.write::<QueueStates>(&record.id, &QueueState::default());
+    } else {
+        outbox::announce_epoch(txn, record.id, index)?;
+    }
     stream::answer(Did::Created, record)
+}
+
+/// Checks the kind and the prefix of the existing stream in `response`, and sets a queue's attempts.
+fn ensure(txn: &mut Txn<'_>, wanted: &Watch, mut response: Response) -> Outcome<Response> {
+    if let Response::Stream(reply) = &mut response {
+        let found = reply.stream.watch.as_mut();
+        let Some(found) = found.filter(|it| it.spec == wanted.spec && it.kind() == wanted.kind()) else {
+            let (name, kind) = (&reply.stream.name, wanted.kind());
+            let why =
+                format!("stream {name:?} exists, but is not a {kind} with this prefix; delete it first");
+            return Err(Refused::Invalid(why).into());
+        };
+        if found.max_attempts != wanted.max_attempts {
+            (found.max_attempts, reply.outcome) = (wanted.max_attempts, Did::Updated);
+            txn.write::<Streams>(&reply.stream.id, &reply.stream);
+        }
+    }
+    Ok(response)
+}
+
+fn pools(watch: &Watch, creator: Creator, basin: BasinId) -> Vec<Pool> {
+    if watch.is_queue() {
+        queue_pools(creator, basin)
+    } else {
+        creator.pools(basin)
+    }
 }
 
 /// [`Watch::config`], unless the request contradicts a fixed value.
@@ -76,9 +105,14 @@ pub fn checked_config(requested: StreamConfig) -> Outcome<StreamConfig> {
 fn must_have_place(txn: &Txn<'_>, pools: Vec<Pool>, watch: &Watch) -> Outcome<()> {
     for Pool { tree, most, owners } in pools {
         if prefix_tree::Reader::new(txn).overlap(tree, watch.indexed_prefix())? >= most {
+            let (kinds, remedy) = if watch.is_queue() {
+                ("queues", "add workers to an existing queue")
+            } else {
+                ("watches", "read an existing watch")
+            };
             let why = format!(
-                "too many watches cover the same stream names: the limit is {most} watches of {owners}; read an \
-                 existing watch, or delete one"
+                "too many {kinds} cover the same stream names: the limit is {most} {kinds} of {owners}; {remedy}, or \
+                 delete one"
             );
             return Err(Refused::LimitReached(why).into());
         }
@@ -86,20 +120,22 @@ fn must_have_place(txn: &Txn<'_>, pools: Vec<Pool>, watch: &Watch) -> Outcome<()
     Ok(())
 }
 
-/// Registers a watch under its prefix, or removes a deleted one. Idempotent, and does nothing for other streams.
+/// Registers a watch or queue under its prefix, or removes a deleted one. Idempotent, and does nothing for other streams.
 pub fn update_registry(txn: &mut Txn<'_>, record: &StreamRecord, index: u64) -> Result<(), StoreError> {
     let Some(watch) = record.watch.as_deref() else {
         return Ok(());
     };
     let change = match watch.creator {
         Some(creator) => {
-            let (all, prefix) = (watch_tree(record.basin), watch.indexed_prefix());
+            let trees = [watch_tree(record.basin), queue_tree(record.basin)];
+            let (all, prefix) = (trees[usize::from(watch.is_queue())], watch.indexed_prefix());
             let is_live = record.deletion.is_none();
-            for pool in creator.pools(record.basin) {
+            for pool in pools(watch, creator, record.basin) {
                 prefix_tree::set(txn, pool.tree, prefix, record.id, is_live)?;
             }
             let has_changed = prefix_tree::set(txn, all, prefix, record.id, is_live)?;
-            match txn.row::<PrefixNodes>(&(all, Vec::new()))? {
+            let root = |tree| txn.row::<PrefixNodes>(&(tree, Vec::new()));
+            match root(trees[0])?.or(root(trees[1])?) {
                 Some(_) => txn.write::<WatchRevisions>(&record.basin, &index),
                 None => txn.remove::<WatchRevisions>(&record.basin),
             }
@@ -108,6 +144,11 @@ pub fn update_registry(txn: &mut Txn<'_>, record: &StreamRecord, index: u64) -> 
         None => legacy_watches::update(txn, record, watch)?,
     };
     outbox::edit_totals(txn, |totals| {
-        totals.watches = totals.watches.saturating_add_signed(change);
+        let count = if watch.is_queue() {
+            &mut totals.queues
+        } else {
+            &mut totals.watches
+        };
+        *count = count.saturating_add_signed(change);
     })
 }

@@ -14,6 +14,7 @@ mod config;
 mod convert;
 mod durable;
 mod members;
+mod queue;
 mod record;
 mod refused;
 mod response;

@@ -31,6 +31,7 @@ oneof! {
         MoveCompleted(reply) = MoveCompleted,
         OfferWithdrawn(reply) = OfferWithdrawn,
         TokensRevoked(reply) = TokensRevoked,
+        QueuesChanged(reply) = QueuesChanged,
     }
 }
 

@@ -43,6 +43,8 @@ pub struct FinishFork {
     /// Every `None` takes the server's default, not the basin's.
     pub config: StreamConfig,
     pub now_ms: u64,
+    /// Where the request's own records begin, if it has any. Queues deliver them.
+    pub body_from: Option<SeqNum>,
 }
 
 /// Moves a stream's deadline for a use at `now_ms`, unless the stream is deleted.

@@ -5,9 +5,9 @@ use millrace_api::name::ClassName;
 
 use super::{
     BeginImport, ChangeRoster, Command, CommitFlush, CommitMerge, CompleteMove, CreateBasin, CreateStream,
-    CreateWatch, DeactivateStream, DeactivateStreams, EndImport, ForgetRevocation, IssueToken, MirrorAccount,
-    ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount, SetUptime,
-    UnpackChain,
+    CreateWatch, DeactivateStream, DeactivateStreams, EndImport, FinishFork, ForgetRevocation, IssueToken,
+    MirrorAccount, ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree,
+    SetAccount, SetUptime, UnpackChain,
 };
 use crate::version::{Feature, Version};
 
@@ -129,6 +129,13 @@ impl CreateWatch {
             Feature::WatchTenants,
             watch.creator.is_some() || watch.is_without_deletions,
         )
+        .max(needed_if(Feature::Queues, watch.is_queue()))
+    }
+}
+
+impl FinishFork {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::Queues, self.body_from.is_some())
     }
 }
 

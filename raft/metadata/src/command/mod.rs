@@ -24,6 +24,7 @@ mod legacy;
 mod offers;
 #[cfg(any(test, feature = "probe"))]
 mod probe;
+mod queue;
 mod quotas;
 mod retire;
 mod security;
@@ -57,6 +58,7 @@ pub use self::legacy::*;
 pub use self::offers::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
+pub use self::queue::*;
 pub use self::quotas::*;
 pub use self::retire::*;
 pub use self::security::*;
@@ -232,7 +234,7 @@ commands! {
     AbandonImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
     SetBasinImport in Imports => BasinProvisioned, Response::Basin(reply) => reply;
     CreateDurableStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
-    FinishFork in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
+    FinishFork in DurableStreams and FinishFork::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     RenewStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     ExpireStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetProducers in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
@@ -246,6 +248,7 @@ commands! {
     CreateWatch in Watches and CreateWatch::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetEvents in Watches => (), Response::Done => ();
     ForgetOutboxPages in WatchTenants => (), Response::Done => ();
+    ChangeQueues in Queues => Vec<QueueOutcome>, Response::QueuesChanged(reply) => reply;
     SetAccount in Locations and SetAccount::fields_need => (), Response::Done => ();
     ChangeRoster in Locations and ChangeRoster::fields_need => (), Response::Done => ();
     MirrorAccount in Locations and MirrorAccount::fields_need => (), Response::Done => ();
@@ -509,7 +512,7 @@ pub struct CloseStreamlet {
     pub epoch: Epoch,
 }
 
-/// Removes a deleting stream and frees its name. Refused while it has segments, and until either its streamlet is
+/// Removes a deleting stream and frees its name. Refused while it has segments or the state of a queue, and until either its streamlet is
 /// closed or the epoch that its channel had at the time of the mark is sealed. A stream that is gone changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PurgeStream {
@@ -588,6 +591,8 @@ pub enum Response {
     MoveCompleted(MoveCompleted),
     OfferWithdrawn(OfferWithdrawn),
     TokensRevoked(TokensRevoked),
+    /// One outcome for each item.
+    QueuesChanged(Vec<QueueOutcome>),
 }
 
 /// The checksum of a state just before the [`CompareState`] at `index`, or just after the [`SumState`].

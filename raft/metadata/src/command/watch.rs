@@ -8,7 +8,7 @@ use crate::record::watch::{OutboxPosition, Watch};
 /// Most outbox rows that one [`ForgetEvents`] removes.
 pub const FORGOTTEN_ROWS_MAX: usize = 4096;
 
-/// [`CreateStream`] for a watch. Ensuring is refused if the existing stream is not the same watch.
+/// [`CreateStream`] for a watch or a queue. Ensuring is refused if the existing stream is of another kind or prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateWatch {
     pub create: CreateStream,

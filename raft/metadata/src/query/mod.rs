@@ -7,6 +7,7 @@ mod index;
 mod index_check;
 mod inventory;
 mod offers;
+mod queue;
 mod security;
 mod segments;
 mod settings;

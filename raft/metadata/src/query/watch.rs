@@ -6,6 +6,7 @@ use super::View;
 use crate::command::{FORGOTTEN_ROWS_MAX, ForgetEvents};
 use crate::error::StoreError;
 use crate::record::StreamRecord;
+use crate::record::queue::queue_tree;
 use crate::record::watch::{Event, Outbox, OutboxRow, Watch, WatchTotals, watch_tree};
 use crate::state::prefix_tree;
 use crate::state::table::{
@@ -40,6 +41,11 @@ impl WatchFinder<'_> {
         watches.extend(self.trees.covering(watch_tree(basin), name.as_bytes())?);
         Ok(watches)
     }
+
+    /// The same for queues.
+    pub fn queues_of(&mut self, basin: BasinId, name: &str) -> Result<Vec<StreamId>, StoreError> {
+        self.trees.covering(queue_tree(basin), name.as_bytes())
+    }
 }
 
 impl<'a> View<'a> {
@@ -54,7 +60,7 @@ impl<'a> View<'a> {
         Ok(self.state.row::<WatchTotalsTable>(&())?.unwrap_or_default())
     }
 
-    /// Changes whenever the basin gets a new watch. `None` if it has watches without a creator, which do not change it.
+    /// Changes whenever the basin gets a new watch or queue. `None` if it has watches without a creator, which do not change it.
     pub fn watch_revision(&self, basin: BasinId) -> Result<Option<u64>, StoreError> {
         if self.state.row::<WatchPrefixLengths>(&basin)?.is_some() {
             return Ok(None);
@@ -64,8 +70,17 @@ impl<'a> View<'a> {
 
     /// The live watches that cover a stream, or would if it were watchable.
     pub fn watches_of(&self, basin: BasinId, name: &str) -> Result<Vec<(StreamId, Watch)>, StoreError> {
+        self.covering(self.watch_finder().watches_of(basin, name)?, name)
+    }
+
+    /// Checks the rest of prefixes that are longer than their indexed part.
+    pub(super) fn covering(
+        &self,
+        ids: Vec<StreamId>,
+        name: &str,
+    ) -> Result<Vec<(StreamId, Watch)>, StoreError> {
         let mut watches = Vec::new();
-        for id in self.watch_finder().watches_of(basin, name)? {
+        for id in ids {
             let watch = self.stream_by_id(id)?.and_then(|it| it.watch);
             watches.extend(
                 watch

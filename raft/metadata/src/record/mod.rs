@@ -9,6 +9,7 @@ pub mod index;
 mod phase;
 pub mod prefix_tree;
 mod producers;
+pub mod queue;
 mod quota;
 mod security;
 pub mod segment;
@@ -412,7 +413,7 @@ pub struct StreamRecord {
     pub tags: Option<Box<Tags>>,
     /// It is deleted, but counts toward its basin's limit until its forks are deleted too.
     pub counts_while_deleted: bool,
-    /// Set if the stream is a watch.
+    /// Set if the stream is a watch or a queue.
     pub watch: Option<Box<watch::Watch>>,
 }
 

@@ -3,7 +3,7 @@
 use millrace_api::config::{RetentionPolicy, StreamConfig, TimestampingMode};
 use millrace_api::durable::{Offset, Tags};
 use millrace_api::id::{BasinId, StreamId};
-use millrace_api::json::{WatchSpec, WatchedStream};
+use millrace_api::json::{QueueSpec, WatchSpec, WatchedStream};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
 
@@ -23,7 +23,7 @@ pub fn watch_tree(basin: BasinId) -> Tree {
     Tree { number, basin }
 }
 
-/// Only `epoch` and `is_without_deletions` ever change.
+/// A watch or a queue. Only `epoch`, `is_without_deletions` and the number in `max_attempts` ever change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watch {
     /// Includes the automatic prefix of the creator's token.
@@ -38,11 +38,47 @@ pub struct Watch {
     pub is_without_deletions: bool,
     /// For tests: a lower limit on the outbox.
     pub outbox_bytes: Option<u64>,
-    /// For tests: no prompt events, which would hide a mistake in the outbox.
+    /// For tests: no prompt events or wake-ups, which would hide a mistake in the path of flushes.
     pub outbox_only: bool,
+    /// Set for a queue, which has no events, epoch or outbox.
+    pub max_attempts: Option<u32>,
 }
 
 impl Watch {
+    /// What an operator's request for this watch or queue creates. Fails if it asks for both, or for an invalid one.
+    pub fn requested(watch: Option<WatchSpec>, queue: Option<QueueSpec>) -> Result<Option<Self>, String> {
+        let (spec, max_attempts) = match (watch, queue) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(_)) => return Err("a stream cannot be both a watch and a queue".into()),
+            (Some(spec), None) => (spec, None),
+            (None, Some(queue)) => (WatchSpec::new(queue.prefix), Some(queue.max_attempts)),
+        };
+        let watch = Self {
+            spec,
+            max_attempts,
+            creator: Some(Creator::default()),
+            ..Self::default()
+        };
+        watch.validate().map(|()| Some(watch))
+    }
+
+    pub fn validate(&self) -> Result<(), String> {
+        let Some(max_attempts) = self.max_attempts else {
+            return self.spec.validate();
+        };
+        let prefix = self.spec.prefix.clone();
+        QueueSpec { prefix, max_attempts }.validate()
+    }
+
+    pub fn is_queue(&self) -> bool {
+        self.max_attempts.is_some()
+    }
+
+    /// For messages.
+    pub fn kind(&self) -> &'static str {
+        if self.is_queue() { "queue" } else { "watch" }
+    }
+
     /// The requested configuration with a watch's default and fixed values.
     pub fn config(requested: StreamConfig) -> StreamConfig {
         StreamConfig {
@@ -60,13 +96,13 @@ impl Watch {
             .delete_on_empty_min_age_secs
             .is_some_and(|secs| secs > 0)
         {
-            Err("a watch cannot have delete-on-empty")
+            Err("a watch or queue cannot have delete-on-empty")
         } else if requested
             .timestamping_mode
             .is_some_and(|mode| mode != TimestampingMode::Arrival)
             || requested.timestamping_uncapped == Some(true)
         {
-            Err("a watch always has arrival timestamps")
+            Err("a watch or queue always has arrival timestamps")
         } else {
             Ok(Self::config(requested))
         }
@@ -213,7 +249,7 @@ impl StreamRecord {
         }
     }
 
-    /// `None` for a deleted watch, and for any other stream.
+    /// `None` for a deleted watch or queue, and for any other stream.
     pub fn live_watch(&self) -> Option<&Watch> {
         self.watch.as_deref().filter(|_| self.deletion.is_none())
     }
@@ -244,6 +280,8 @@ pub struct WatchTotals {
     pub watches: u64,
     pub outbox_bytes: u64,
     pub overflows: u64,
+    /// They do not count as `watches`.
+    pub queues: u64,
 }
 
 /// Counts the watches of a basin whose prefixes have this length.

@@ -46,6 +46,11 @@
 /// | | `watch/s`, share u64 | `OutboxShare` |
 /// | | `watch/v`, basin id u128 | `WatchRevision` |
 /// | | `watch/n`, tree u64, basin id u128, prefix | `PrefixNode` |
+/// | | `queue_totals` | `QueueTotals` |
+/// | | `queue/s`, queue id u128 | `QueueState` |
+/// | | `queue/r`, queue id u128, stream id u128 | `QueueRow` |
+/// | | `queue/n`, queue id u128, ticket u64 | `QueueTicket` |
+/// | | `queue/t`, queue id u128, time in ms u64, stream id u128 | `QueueTimer` |
 /// | `zones` | zone u32 | `Zone` |
 /// | `nodes` | node u64 | `Node` |
 /// | `channels` | channel u32 | `Channel` |

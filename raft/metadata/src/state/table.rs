@@ -13,6 +13,7 @@ use crate::record::account::{Account, AccountChange, DirectoryEntry, LocalRevoca
 use crate::record::erasure::{Erasure, ErasureMark};
 use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
 use crate::record::prefix_tree::{PrefixNode, Tree};
+use crate::record::queue::{QueueRow, QueueState, QueueTotals};
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
 use crate::record::usage::{Holder, Readings, ReportsRow, UsageRow};
 use crate::record::watch::{Outbox, OutboxPosition, OutboxRow, PrefixLength, WatchTotals};
@@ -756,7 +757,7 @@ table! {
     row pb::OutboxShare;
 }
 table! {
-    /// The log index at which a basin's watches last changed. There is no row once its tree of watches is empty.
+    /// The log index at which a basin's watches or queues last changed. There is no row once their trees are empty.
     WatchRevisions in System: BasinId => u64;
     key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
         bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
@@ -771,6 +772,74 @@ table! {
             Ok((Tree { number: u64::from_be_bytes(number(key, 0)?), basin }, key[24..].to_vec()))
         };
     row pb::PrefixNode;
+}
+
+/// What the keys of all rows about [queues](crate::record::queue) begin with.
+pub const QUEUE: &[u8] = b"queue";
+
+impl QueueStates {
+    pub const PREFIX: &[u8] = b"queue/s";
+}
+impl QueueRows {
+    pub const PREFIX: &[u8] = b"queue/r";
+
+    pub fn prefix(queue: StreamId) -> Vec<u8> {
+        [Self::PREFIX, &queue.to_bytes()].concat()
+    }
+}
+impl QueueTickets {
+    pub const PREFIX: &[u8] = b"queue/n";
+}
+impl QueueTimers {
+    pub const PREFIX: &[u8] = b"queue/t";
+
+    /// The prefix of a queue's timers with this time.
+    pub fn at(queue: StreamId, ms: u64) -> Vec<u8> {
+        [Self::PREFIX, &queue.to_bytes(), &ms.to_be_bytes()].concat()
+    }
+}
+
+table! {
+    QueueTotalsTable in System: () => QueueTotals;
+    key () => b"queue_totals".to_vec(), _bytes => Ok(());
+    row pb::QueueTotals;
+}
+table! {
+    QueueStates in System: StreamId => QueueState;
+    key queue => [Self::PREFIX, &queue.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::QueueState;
+}
+table! {
+    /// By queue and stream.
+    QueueRows in System: (StreamId, StreamId) => QueueRow;
+    key (queue, stream) => [Self::PREFIX, &queue.to_bytes(), &stream.to_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            Ok((StreamId::from_bytes(number(key, 0)?), StreamId::from_bytes(number(key, 16)?)))
+        };
+    row pb::QueueRow;
+}
+table! {
+    /// The ready streams of each queue, in order of arrival.
+    QueueTickets in System: (StreamId, u64) => StreamId;
+    key (queue, ticket) => [Self::PREFIX, &queue.to_bytes(), &ticket.to_be_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            Ok((StreamId::from_bytes(number(key, 0)?), u64::from_be_bytes(number(key, 16)?)))
+        };
+    row pb::QueueTicket;
+}
+table! {
+    /// The leases and delays of each queue, by their end and stream.
+    QueueTimers in System: (StreamId, u64, StreamId) => ();
+    key (queue, ms, stream) => [&Self::at(*queue, *ms)[..], &stream.to_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            let ms = u64::from_be_bytes(number(key, 16)?);
+            Ok((StreamId::from_bytes(number(key, 0)?), ms, StreamId::from_bytes(number(key, 24)?)))
+        };
+    row pb::QueueTimer;
 }
 
 /// What the keys of all rows of an [account] begin with.

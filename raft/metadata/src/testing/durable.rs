@@ -45,5 +45,6 @@ pub fn finish(id: u128, source: u128, tail: u64) -> FinishFork {
         inherited: Tags::of(StreamId(source)).inherited_through(tail),
         config: StreamConfig::default(),
         now_ms: 7000,
+        body_from: None,
     }
 }

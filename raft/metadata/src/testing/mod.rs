@@ -8,6 +8,7 @@ pub mod import;
 pub mod index;
 pub mod moves;
 pub mod producers;
+pub mod queue;
 pub mod random;
 pub mod random_durable;
 pub mod random_index;

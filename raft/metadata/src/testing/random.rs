@@ -234,7 +234,8 @@ pub fn command() -> BoxedStrategy<Command> {
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
         5 => random_offers::commands(), 4 => super::churn::commands(), 2 => super::random_index::commands(),
-        4 => random_durable::commands(), 2 => super::watch::commands(), 2 => super::erasure::commands()
+        4 => random_durable::commands(), 2 => super::watch::commands(), 2 => super::erasure::commands(),
+        2 => super::queue::commands()
     ]
     .boxed()
 }
@@ -341,10 +342,12 @@ fn leave_out_later(version: Version, command: &mut Command) {
             }
         }
         Command::CreateWatch(c) if version.has(Feature::Watches) => {
-            c.watch.creator = None;
+            (c.watch.creator, c.watch.max_attempts) = (None, None);
         }
+        Command::FinishFork(c) if version.has(Feature::DurableStreams) => c.body_from = None,
         Command::CreateDurableStream(_)
         | Command::ForgetOutboxPages(_)
+        | Command::ChangeQueues(_)
         | Command::FinishFork(_)
         | Command::RenewStream(_)
         | Command::RenewStreams(_)
@@ -429,6 +432,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
     random_durable::steer(view, &mut command);
     random_offers::steer(view, &mut command);
     super::churn::steer(view, &mut command);
+    super::queue::steer(view, &mut command);
     super::erasure::steer(view, &model.written, &mut command);
     let open = |stream| view.stream_by_id(stream).unwrap().and_then(|stream| stream.open);
     let channel = |channel| view.channel(channel).unwrap();
@@ -477,6 +481,7 @@ pub struct Seen {
     pub channels: BTreeMap<ChannelId, ChannelRecord>,
     pub frames: random_moves::Frames,
     stored: random_segments::Stored,
+    positions: super::queue::Positions,
 }
 
 /// Every row of a table.
@@ -614,6 +619,7 @@ pub fn check(model: &Model) -> Seen {
         channels,
         frames,
         stored,
+        positions: super::queue::check(state),
     }
 }
 
@@ -686,6 +692,7 @@ pub fn run_checked(model: &mut Model, commands: Vec<Command>) -> Seen {
         check_step(&before, &after);
         random_durable::check_step(&command, &before, &after);
         super::retire::check(&after);
+        super::queue::check_step(&command, &before.positions, &after.positions);
         if let Ok(answer) = answer {
             random_moves::check_step(&command, &before, &after);
             random_offers::check_step(&command, &answer, &before, &after);

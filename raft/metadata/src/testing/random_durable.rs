@@ -43,7 +43,9 @@ pub fn commands() -> BoxedStrategy<Command> {
     let renewal = || (id(), 0u64..30_000).prop_map(|(stream, now_ms)| RenewStream { stream, now_ms });
     prop_oneof![
         3 => creation().prop_map(Command::from),
-        2 => (id(), id(), 0u64..8).prop_map(|(fork, source, tail)| finish(fork.0, source.0, tail).into()),
+        2 => (id(), id(), 0u64..8, of(Just(0))).prop_map(|(fork, source, tail, body_from)| {
+            FinishFork { body_from, ..finish(fork.0, source.0, tail) }.into()
+        }),
         1 => prop_oneof![
             renewal().prop_map(Command::from),
             proptest::collection::vec(renewal(), 0..4).prop_map(|streams| RenewStreams { streams }.into()),

@@ -71,10 +71,9 @@ pub fn check(state: &dyn Read) {
         let covering = live
             .iter()
             .filter(|(it, watch)| it.basin == stream.basin && stream.name.starts_with(&watch.spec.prefix));
-        let mut found = view
-            .watch_finder()
-            .watches_of(stream.basin, &stream.name)
-            .unwrap();
+        let mut finder = view.watch_finder();
+        let mut found = finder.watches_of(stream.basin, &stream.name).unwrap();
+        found.extend(finder.queues_of(stream.basin, &stream.name).unwrap());
         found.sort();
         assert_eq!(found, Vec::from_iter(covering.map(|(it, _)| it.id)));
     }
@@ -101,7 +100,7 @@ pub fn check(state: &dyn Read) {
     let stored: u64 = rows.iter().map(|(_, row)| row.bytes()).sum();
     let totals = view.watch_totals().unwrap();
     assert_eq!(
-        (totals.watches, totals.outbox_bytes, reachable),
+        (totals.watches + totals.queues, totals.outbox_bytes, reachable),
         (live.len() as u64, stored, stored)
     );
 }

@@ -17,6 +17,7 @@ mod moves;
 mod offers;
 mod placement;
 mod producers;
+mod queue;
 mod quotas;
 mod random;
 mod random_durable;

@@ -45,7 +45,7 @@ fn random_commands_reach_deep_states() {
         }
     }
     // The commands of an account need two states, and have a generator in `account`.
-    assert_eq!(accepted.len(), 87, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 88, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

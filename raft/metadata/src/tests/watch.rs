@@ -109,7 +109,7 @@ fn an_outbox_gets_an_eighth_of_what_the_others_leave() {
         let totals = WatchTotals {
             watches: 1,
             outbox_bytes: used,
-            overflows: 0,
+            ..WatchTotals::default()
         };
         edit(&mut model, |txn| txn.write::<WatchTotalsTable>(&(), &totals));
         for id in 200..400 {

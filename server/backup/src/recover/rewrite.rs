@@ -7,8 +7,8 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, StreamId, ZoneGen};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
-use millrace_metadata::apply::detach_account;
 use millrace_metadata::apply::rewrite::{self, NewSegment, StreamChange};
+use millrace_metadata::apply::{detach_account, queue};
 use millrace_metadata::command::FLUSH_STREAMS_MAX;
 use millrace_metadata::state::table::{ReadTable, ZoneRows};
 use millrace_raft::offline::Draft;
@@ -103,6 +103,10 @@ pub async fn apply(
         super::plan::manifests::recount(draft, stores.segments(), now_ms).await?;
     }
     while draft.edit(|txn| rewrite::close_streams(txn, now_ms))? {}
+    let mut after = None;
+    while let Some(last) = draft.edit(|txn| queue::restart_queues(txn, after))? {
+        after = Some(last);
+    }
     for stale in plan.stale_producers {
         draft.edit(|txn| rewrite::forget_producers(txn, stale.stream, stale.tail, stale.stream_seq))?;
     }

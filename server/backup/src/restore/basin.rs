@@ -13,6 +13,7 @@ use millrace_api::id::StreamId;
 use millrace_api::json::Rfc3339;
 use millrace_api::name::BasinName;
 use millrace_api::segment::{SegmentObjectId, SegmentRow};
+use millrace_metadata::apply::queue::copy_queue;
 use millrace_metadata::command::PackChain;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{BasinRecord, ChainLink, ManifestRecord, StreamEntry, StreamRecord};
@@ -87,6 +88,9 @@ fn stream_of(all: &Contents, entry: &StreamEntry) -> Result<StreamRecord, StoreE
 
 /// The row of a stream that is restored without its source and forks.
 fn alone(stream: StreamRecord, now_ms: u64) -> Result<StreamRecord, RestoreError> {
+    if stream.is_queue() {
+        return Err(RestoreError::IsQueue(stream.name));
+    }
     let is_unfinished = stream.is_forking() || (stream.has_first_append() && stream.tail.seq_num == 0);
     if stream.deletion.is_some() || is_unfinished {
         return Err(RestoreError::NoStream(stream.name));
@@ -115,7 +119,14 @@ async fn add(
         None => add_chain(all, rows, stream.id).await?,
         Some(_) => 0,
     };
-    Ok(add_stream(&all.rows, rows, entry, stream, segments)?)
+    let (id, is_queue) = (stream.id, stream.is_queue());
+    add_stream(&all.rows, rows, entry, stream, segments)?;
+    let mut after = None;
+    while is_queue && let Some(last) = rows.edit(|txn| copy_queue(&all.rows, txn, id, after))? {
+        after = Some(last);
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 fn add_basin(all: &Rows, rows: &Rows, basin: &BasinRecord) -> Result<(), StoreError> {

@@ -10,6 +10,7 @@
 //! | account | detached, and without its secret |
 //! | stream index, erasure marks | none: the new cell builds them again |
 //! | prefixes and outboxes of watches | none: each watch is registered again, with a new epoch |
+//! | queues | registered again, with their positions and without leases |
 //!
 //! Deletions, imports and the log index stay as they are, and the new cell continues them.
 
@@ -58,6 +59,7 @@ const KEPT: &[&[u8]] = &[
     table::StreamProducers::PREFIX,
     table::ProducerChanges::PREFIX,
     table::ReplacedStreams::PREFIX,
+    table::QUEUE,
     Usage::PREFIX,
     StoredUsage::PREFIX,
 ];

@@ -4,7 +4,7 @@
 //! that this changes.
 
 use millrace_api::bug::{Bug, planted};
-use millrace_metadata::apply::rewrite;
+use millrace_metadata::apply::{queue, rewrite};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::state::table::{ReadTable, StreamProducers};
@@ -15,16 +15,24 @@ use millrace_server_base::env::Env;
 /// Streams that are changed at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
-/// Forgets all producers, invalidates offsets past each tail, and restarts TTLs and watches.
+/// Forgets all producers, invalidates offsets past each tail, and restarts TTLs, watches and queues.
 pub async fn restart(rows: &Rows, env: &Env) -> Result<(), StoreError> {
     let mut after = None;
     loop {
         let page = rows.reader().streams_after(after, PAGE)?;
-        let Some(last) = page.last() else { return Ok(()) };
+        let Some(last) = page.last() else { break };
         after = Some(last.id);
         restart_page(rows, &page, env)?;
         tokio::task::yield_now().await;
     }
+    let mut after = None;
+    while !planted(Bug::QueueRestoreKeepsPosition)
+        && let Some(last) = rows.edit(|txn| queue::restart_queues(txn, after))?
+    {
+        after = Some(last);
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 fn restart_page(rows: &Rows, page: &[StreamRecord], env: &Env) -> Result<(), StoreError> {

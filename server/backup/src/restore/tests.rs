@@ -606,6 +606,7 @@ async fn durable_case() -> Case {
     for (id, name, source) in [(11, "middle", "root"), (12, "fork", "middle")] {
         cell.create_durable(id, name, ttl, Some(source)).await;
         let finish = FinishFork {
+            body_from: None,
             stream: StreamId(id),
             source: StreamId(id - 1),
             tail: 0,

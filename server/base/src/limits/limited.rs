@@ -134,6 +134,12 @@ impl Limited {
         self.retry(patience, recheck, || self.charge(batch)).await
     }
 
+    /// Counts other changes as so many appended batches, or refuses them.
+    pub fn take_batches(&self, count: usize) -> Result<(), ServiceError> {
+        self.ask_and_take(&[0, count as u64, 0])
+            .map_err(|exceeded| self.too_much(exceeded))
+    }
+
     /// Charges the calling token for an append of so many bytes that could not be decoded.
     pub fn charge_malformed(&self, bytes: usize) {
         self.charge_failure(&[bytes as u64, 1, 0]);

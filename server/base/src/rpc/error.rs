@@ -55,7 +55,7 @@ const fn grpc_code(code: ErrorCode) -> Code {
         PermissionDenied => Code::PermissionDenied,
         QuotaExhausted | RateLimited => Code::ResourceExhausted,
         ResourceAlreadyExists => Code::AlreadyExists,
-        BasinDeletionPending | StreamDeletionPending => Code::FailedPrecondition,
+        BasinDeletionPending | StreamDeletionPending | LeaseLost => Code::FailedPrecondition,
         TransactionConflict => Code::Aborted,
         ClientHangup => Code::Cancelled,
         RequestTimeout | UpstreamTimeout => Code::DeadlineExceeded,

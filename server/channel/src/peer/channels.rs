@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::acked_tails::AckedTails;
 use crate::handle::{ChannelHandle, REFRESH_TIMEOUT};
 use crate::lease::Lease;
 use crate::message::Refusal;
@@ -50,6 +51,7 @@ struct Shared {
     changed: watch::Sender<()>,
     stats: AllStats,
     prompt_events: Arc<PromptEvents>,
+    acked_tails: Arc<AckedTails>,
     /// See [`Channels::tell`].
     silent_until: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -81,9 +83,15 @@ impl Channels {
                 changed: watch::Sender::new(()),
                 stats: AllStats::default(),
                 prompt_events: Arc::default(),
+                acked_tails: Arc::default(),
                 silent_until: Mutex::default(),
             }),
         }
+    }
+
+    /// The tails that this node's channels have noted for queues.
+    pub fn acked_tails(&self) -> &Arc<AckedTails> {
+        &self.shared.acked_tails
     }
 
     /// The events of watches that this node's channels have queued.

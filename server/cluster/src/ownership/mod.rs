@@ -417,7 +417,11 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         stop: stop.clone(),
         stats: stats.clone(),
         usage: parts.usage.clone(),
-        watching: Watching::new(parts.meta.clone(), parts.channels.prompt_events().clone()),
+        watching: Watching::new(
+            parts.meta.clone(),
+            parts.channels.prompt_events().clone(),
+            parts.channels.acked_tails().clone(),
+        ),
         waiting: Waiting::default(),
         lease: parts.lease.clone(),
         stuck_after: parts.in_cluster.then_some(STUCK_AFTER),

@@ -20,7 +20,7 @@ use crate::basins::Basin;
 use crate::copier::{Copier, Known};
 use crate::decide::{self, Found, Leftover, Origin};
 use crate::sweep::Job;
-use crate::watches;
+use crate::{queues, watches};
 
 /// Records that are read to test a key. Commands are not encrypted, so one may not be enough.
 const KEY_TEST_RECORDS: u64 = 16;
@@ -88,6 +88,9 @@ async fn take_step(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
     };
     if let Some(spec) = &info.watch {
         return watches::visit(copier, job, spec, step).await;
+    }
+    if let Some(spec) = &info.queue {
+        return queues::visit(copier, job, spec, step).await;
     }
     let mut stream = Stream::new(copier, &job.basin, info);
     let listed = job.pair.target.as_ref();

@@ -111,7 +111,7 @@ async fn create(stream: &mut Stream<'_>) -> Result<()> {
     };
     stream.ensure_same_origin().await?;
     stream.copier.known.lock().remove(&stream.id());
-    match stream.target.create(config, None).await {
+    match stream.target.create(config, None, None).await {
         // The next attempt compares its records.
         Err(error) if error.has_code(ErrorCode::ResourceAlreadyExists) => {
             return Err(Error::Temporary(error.to_string()));

@@ -48,6 +48,7 @@ impl Components<'_> {
         frontend.ttls.register(&mut registry);
         self.watch_stats
             .register(&context.meta, &context.channels, &mut registry);
+        millrace_server_service::queues::register(frontend, &mut registry);
         context.clusters.register(&mut registry);
         context.traffic.register(&mut registry);
         http.register(&mut registry);

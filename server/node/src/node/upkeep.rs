@@ -26,6 +26,7 @@ use millrace_server_segments::compactor::Compactor;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::Chains;
 use millrace_server_service::auth::Auth;
+use millrace_server_service::queues::Dispatcher;
 use millrace_server_service::watches::Publisher;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
@@ -91,6 +92,7 @@ impl Components<'_> {
         tasks.spawn(async move {
             stop.run_until_cancelled(publisher.run(health)).await;
         });
+        tasks.spawn(Dispatcher::new(self.frontend.clone()).run(self.context.stop.channels.clone()));
         self.report_usage(metered.stored, tasks)
     }
 

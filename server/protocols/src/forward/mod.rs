@@ -99,7 +99,7 @@ pub(crate) struct Shape {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It changes nothing, and may wait or stream without end.
+    /// It is safe to repeat, and may wait or stream without end. A claim is one: a lost lease only expires.
     Read,
     AppendSession,
     Other,

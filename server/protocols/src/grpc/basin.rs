@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use millrace_api::grpc::create_read_link_request::Expiry;
 use millrace_api::grpc::{self, *};
-use millrace_api::json::WatchSpec;
+use millrace_api::json::{QueueSpec, WatchSpec};
+use millrace_api::limits::QUEUE_ATTEMPTS_DEFAULT;
 use millrace_server_base::rpc::error::invalid;
 use millrace_server_service::access::LinkExpiry;
 use millrace_server_service::operations::types::{self, CreateStream};
@@ -32,7 +33,11 @@ impl BasinService for Basin {
         let watch = request
             .watch
             .map(|Watch { prefix, strip_prefix }| WatchSpec { prefix, strip_prefix });
-        let done = access.create_stream(&basin, name, create, watch).await?;
+        let queue = request.queue.map(|Queue { prefix, max_attempts }| QueueSpec {
+            prefix,
+            max_attempts: max_attempts.unwrap_or(QUEUE_ATTEMPTS_DEFAULT),
+        });
+        let done = access.create_stream(&basin, name, create, watch, queue).await?;
         Ok(Response::new(CreateStreamResponse {
             outcome: outcome(done.outcome).into(),
             stream: Some(info(done.item)),
@@ -155,6 +160,10 @@ fn info(stream: types::StreamInfo) -> grpc::StreamInfo {
         watch: stream
             .watch
             .map(|WatchSpec { prefix, strip_prefix }| Watch { prefix, strip_prefix }),
+        queue: stream.queue.map(|it| Queue {
+            prefix: it.prefix,
+            max_attempts: Some(it.max_attempts),
+        }),
         content_type: stream.durable.content_type.map(|it| it.to_string()),
         ttl_secs: stream.durable.ttl_secs,
         expires_at_ms: stream.durable.expires_at.map(|it| it.0),

@@ -51,7 +51,7 @@ pub(super) async fn route(
         && let Some(peer) = Box::pin(forward::destination(entrance, &access, &target, &parts)).await?
     {
         let kind = match method.operation {
-            Some(Read | CheckTail) => Kind::Read,
+            Some(Read | CheckTail) if !method.changes_position() => Kind::Read,
             _ if method.is_append_session() => Kind::AppendSession,
             _ => Kind::Other,
         };

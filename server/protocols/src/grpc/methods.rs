@@ -4,7 +4,7 @@ use millrace_api::access::Operation::{self, *};
 use millrace_api::limits::GRPC_APPEND_LEN_MAX;
 use millrace_server_service::traffic::{Action, Protocol};
 
-use super::SMALL_LEN_MAX;
+use super::{SEEK_LEN_MAX, SMALL_LEN_MAX};
 use crate::intake::Framing;
 
 #[derive(Clone, Copy)]
@@ -22,6 +22,10 @@ enum Kind {
     AppendSession,
     ReadSession,
     Reflection,
+    Claim,
+    /// `Ack`, `Extend` and `Fail`.
+    Lease,
+    Seek,
 }
 
 impl Method {
@@ -35,7 +39,10 @@ impl Method {
             "CheckTail" => (Some(CheckTail), Kind::Small),
             "CreateStream" | "EnsureStream" => (Some(CreateStream), Kind::Small),
             "ListStreams" => (Some(ListStreams), Kind::LongReply),
-            "ListWatched" => (Some(Read), Kind::LongReply),
+            "ListWatched" | "ListQueued" => (Some(Read), Kind::LongReply),
+            "Claim" => (Some(Read), Kind::Claim),
+            "Ack" | "Extend" | "Fail" => (Some(Read), Kind::Lease),
+            "Seek" => (Some(Read), Kind::Seek),
             "GetStreamConfig" => (Some(GetStreamConfig), Kind::Small),
             "ReconfigureStream" => (Some(ReconfigureStream), Kind::Small),
             "DeleteStream" => (Some(DeleteStream), Kind::Small),
@@ -66,7 +73,12 @@ impl Method {
             Kind::Append => Framing::GrpcUnary { len_max: large },
             Kind::AppendSession => Framing::GrpcStream { len_max: large },
             Kind::Reflection => Framing::GrpcStream { len_max: small },
-            Kind::Small | Kind::LongReply | Kind::ReadSession => Framing::GrpcUnary { len_max: small },
+            Kind::Seek => Framing::GrpcUnary {
+                len_max: SEEK_LEN_MAX,
+            },
+            Kind::Small | Kind::LongReply | Kind::ReadSession | Kind::Claim | Kind::Lease => {
+                Framing::GrpcUnary { len_max: small }
+            }
         }
     }
 
@@ -75,7 +87,15 @@ impl Method {
     }
 
     pub fn has_one_reply(self) -> bool {
-        matches!(self.kind, Kind::Small | Kind::LongReply | Kind::Append)
+        !matches!(
+            self.kind,
+            Kind::AppendSession | Kind::ReadSession | Kind::Reflection
+        )
+    }
+
+    /// Whether it changes a queue, although it is authorized like a read, and so must not be sent twice.
+    pub fn changes_position(self) -> bool {
+        matches!(self.kind, Kind::Lease | Kind::Seek)
     }
 
     pub fn is_unary_append(self) -> bool {
@@ -94,6 +114,7 @@ pub(crate) fn classify(path: &str) -> Option<(Action, Protocol)> {
     let action = match method.kind {
         Kind::AppendSession => Action::AppendSession,
         Kind::ReadSession => Action::ReadSession,
+        Kind::Claim | Kind::Lease | Kind::Seek => Action::Queue,
         _ => method.operation.map_or(Action::Other, Action::Unary),
     };
     Some((action, Protocol::Grpc))

@@ -1,6 +1,6 @@
 //! The gRPC API: translates messages into calls of the service, and its answers back.
 //!
-//! - `millrace.v1`: accounts, basins and streams, as in `api/proto`. Where tokens are needed, they and the operation are
+//! - `millrace.v1`: accounts, basins, streams and queues, as in `api/proto`. Where tokens are needed, they and the operation are
 //!   looked at before a message is read.
 //! - `grpc.health.v1` and server reflection, for load balancers and people. They need no token.
 //!
@@ -25,6 +25,7 @@ mod gateway;
 mod health;
 mod methods;
 mod names;
+mod queue;
 mod read_session;
 mod stream;
 mod usage;
@@ -57,6 +58,8 @@ pub(crate) use self::methods::classify;
 
 /// Longest message without records: names, a configuration, a token, or a request of health or reflection.
 const SMALL_LEN_MAX: usize = 16 * 1024;
+/// Room for the most streams of a seek, with the longest names.
+const SEEK_LEN_MAX: usize = 160 * 1024;
 
 mod generated {
     #![allow(clippy::all)]
@@ -71,7 +74,7 @@ pub fn router(frontend: Arc<Frontend>, auth: Auth, forwards: bool) -> Router {
     let entrance = Entrance::new(frontend, auth);
     let account = AccountServiceServer::new(account::Account);
     let basin = BasinServiceServer::new(basin::Basin);
-    let ours = stream::router();
+    let ours = stream::router().merge(queue::router());
     let ours = route(ours, account.max_decoding_message_size(SMALL_LEN_MAX));
     let ours = route(ours, basin.max_decoding_message_size(SMALL_LEN_MAX));
     let ours = ours.layer(from_fn_with_state((entrance, forwards), gate::authorized));

@@ -116,7 +116,7 @@ async fn check_tail(mut request: Request) -> Reply {
 }
 
 /// The one message of a call without records.
-async fn small<M: Message + Default>(request: Request) -> Result<M, Status> {
+pub(super) async fn small<M: Message + Default>(request: Request) -> Result<M, Status> {
     Incoming::new(request, SMALL_LEN_MAX)?.only().await
 }
 

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, heade
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
+use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_service::access::link_basin;
@@ -22,9 +23,10 @@ use tower::{Layer, Service, ServiceExt};
 use super::basin::{Basin, default_basin};
 use super::{App, durable, links, routes};
 use crate::forward::{self, Envelope, Framing, Kind, Route, Shape, Target};
+use crate::intake::BodyBudget;
 use crate::web::failure::Failure;
 use crate::web::media::{self, ContentType, Protocol};
-use crate::web::{hosts, reply};
+use crate::web::{body, hosts, reply};
 
 /// Tells the forwarding node the error code for its metrics.
 const CODE: HeaderName = HeaderName::from_static("millrace-code");
@@ -150,6 +152,20 @@ impl Gateway {
             default_basin,
         };
         let mut response = match shape.kind {
+            Kind::Read if parts.method == Method::POST => {
+                access.authorize(Operation::Read, None, None)?;
+                let budget = BodyBudget::new(access.memory(), access.payer(), &parts.extensions);
+                let received = body::receive(&budget, &parts.headers, body, body::Kind::Json).await?;
+                parts.headers.remove(header::CONTENT_ENCODING);
+                Box::pin(forward::read(
+                    entrance,
+                    access,
+                    route,
+                    parts,
+                    received.bytes.clone(),
+                ))
+                .await?
+            }
             Kind::Read => Box::pin(forward::read(entrance, access, route, parts, Bytes::new())).await?,
             _ => forward::send(entrance, access, route, Request::from_parts(parts, body)).await?,
         };
@@ -171,6 +187,7 @@ fn shape(parts: &Parts) -> Shape {
     let framing = framing(&parts.method, &parts.uri, &parts.headers);
     let kind = match parts.method {
         Method::GET | Method::HEAD => Kind::Read,
+        _ if routes::is_claim(&parts.method, parts.uri.path()) => Kind::Read,
         _ if framing == Some(Framing::S2s) => Kind::AppendSession,
         _ => Kind::Other,
     };

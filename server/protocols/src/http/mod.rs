@@ -29,6 +29,7 @@ pub(crate) mod locations;
 mod metrics;
 mod provision;
 mod query;
+mod queues;
 mod read;
 mod read_session;
 mod routes;
@@ -49,7 +50,7 @@ pub use self::access_tokens::OTHER_LOCATIONS;
 use self::call::Call;
 pub use self::durable::DurableOptions;
 pub use self::gateway::Gateway;
-pub(crate) use self::routes::classify;
+pub(crate) use self::routes::{classify, is_claim};
 pub use self::shortcut::Shortcut;
 
 /// The state that every handler gets.

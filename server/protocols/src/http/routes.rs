@@ -10,7 +10,8 @@ use millrace_api::access::Operation::{self, *};
 use millrace_server_service::traffic::{Action, Protocol};
 
 use super::{
-    App, access_tokens, account, append, basins, durable, imports, links, locations, metrics, read, streams,
+    App, access_tokens, account, append, basins, durable, imports, links, locations, metrics, queues, read,
+    streams,
 };
 use crate::web::media::{self, ContentType};
 
@@ -60,6 +61,11 @@ fn table() -> Vec<(&'static str, Endpoint, Option<Operation>)> {
         ("/v1/streams/{stream}/read-links",     post(links::create),             Some(Read)),
         ("/v1/streams/{stream}/export",         get(imports::export),            Some(Read)),
         ("/v1/streams/{stream}/watched",        get(streams::watched),           Some(Read)),
+        ("/v1/streams/{stream}/claim",           post(queues::claim),             Some(Read)),
+        ("/v1/streams/{stream}/ack",             post(queues::ack),               Some(Read)),
+        ("/v1/streams/{stream}/extend",          post(queues::extend),            Some(Read)),
+        ("/v1/streams/{stream}/fail",            post(queues::fail),              Some(Read)),
+        ("/v1/streams/{stream}/seek",            post(queues::seek),              Some(Read)),
         ("/v1/import",                          get(imports::support),           None),
         ("/v1/imports",                         get(imports::list),              Some(ListStreams)),
         ("/v1/basins/{basin}/import",           get(imports::of_basin),          Some(GetBasinConfig)),
@@ -150,8 +156,18 @@ pub(super) fn stream_of_records(path: &str) -> Option<&str> {
     (!stream.contains('/')).then_some(stream)
 }
 
-/// The labels of an append or a read. The listener needs them before routing, to count sessions, and what a starting node
-/// refuses. `unary` is the protocol of a request that is not a session.
+/// The last segment of a request below a queue's path.
+fn queue_request<'a>(method: &Method, path: &'a str) -> Option<&'a str> {
+    let (_, last) = path.strip_prefix("/v1/streams/")?.split_once('/')?;
+    (method == Method::POST && matches!(last, "claim" | "ack" | "extend" | "fail" | "seek")).then_some(last)
+}
+
+pub(crate) fn is_claim(method: &Method, path: &str) -> bool {
+    queue_request(method, path) == Some("claim")
+}
+
+/// The labels of an append, a read or a change of a queue. The listener needs them before routing, to count sessions, and
+/// what a starting node refuses. `unary` is the protocol of a request that is not a session.
 pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Action, Protocol)> {
     // S2's API has neither a `POST` nor a query at the alias.
     let is_alias = || {
@@ -168,7 +184,9 @@ pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Acti
             _ => None,
         };
     }
-    stream_of_records(request.uri().path())?;
+    if stream_of_records(request.uri().path()).is_none() {
+        return queue_request(request.method(), request.uri().path()).map(|_| (Action::Queue, unary));
+    }
     Some(match *request.method() {
         Method::POST => match media::content_type(request.headers()) {
             ContentType::S2s => (Action::AppendSession, Protocol::S2s),

@@ -63,17 +63,25 @@ pub(super) async fn list(
     })
 }
 
+#[derive(Deserialize)]
+pub(super) struct StateQuery {
+    state: Option<String>,
+}
+
 pub(super) async fn watched(
     call: Call,
     Basin(basin): Basin,
     StreamPath(watch): StreamPath,
     Parsed(query): Parsed<ListQuery>,
+    Parsed(StateQuery { state }): Parsed<StateQuery>,
 ) -> Result<Response, Failure> {
-    let page = call
-        .access
-        .list_watched(&basin, &watch, query.of_streams()?)
-        .await?;
-    call.list(&page)
+    let request = query.of_streams()?;
+    if !call.access.is_queue(&basin, &watch).await? {
+        return call.list(&call.access.list_watched(&basin, &watch, request).await?);
+    }
+    let status = state.map(|it| it.parse()).transpose();
+    let status = status.map_err(|why| Failure::bad_query(format!("state: {why}")))?;
+    call.list(&call.access.list_queued(&basin, &watch, request, status).await?)
 }
 
 pub(super) async fn create(
@@ -92,7 +100,7 @@ pub(super) async fn create(
     };
     let done = call
         .access
-        .create_stream(&basin, request.stream, create, request.watch)
+        .create_stream(&basin, request.stream, create, request.watch, request.queue)
         .await?;
     Ok(provisioned(done.outcome, StatusCode::CREATED, &info(done.item)))
 }
@@ -158,6 +166,7 @@ fn info(stream: StreamInfo) -> json::StreamInfo {
         durable: stream.durable,
         tag: None,
         watch: stream.watch,
+        queue: stream.queue,
         summary: None,
     }
 }

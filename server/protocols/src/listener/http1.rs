@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::BoxError;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
@@ -19,6 +19,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use millrace_api::error::ErrorCode;
 use millrace_relay::rare;
 use millrace_server_base::memory::extra_head_bytes;
 use millrace_server_service::clusters::{ANSWER, ResponseBuffer};
@@ -34,6 +35,7 @@ use super::probe::Probe;
 use super::routes::Routes;
 use super::{hangup, last_call, observe};
 use crate::web::client_close::ClientClose;
+use crate::web::failure::Failure;
 use crate::web::media::{self, Protocol};
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
@@ -111,7 +113,7 @@ struct Connection<T> {
 /// What a connection and its read session tell each other.
 #[derive(Default)]
 struct Reader {
-    /// The latest request is for a read session.
+    /// The latest request is for a read session, or is a claim.
     is_in_session: AtomicBool,
     /// The client has closed its side.
     has_closed: Arc<AtomicBool>,
@@ -254,7 +256,9 @@ fn answer(
     let is_heavy = extra_head_bytes(request.uri(), request.headers()) > KEPT_HEAD_BYTES_MAX;
     let has_chunks = request.version() != Version::HTTP_10;
     let is_read = is_read_session(&request);
-    reader.is_in_session.store(is_read, Ordering::Relaxed);
+    let is_claim = crate::http::is_claim(request.method(), request.uri().path());
+    reader.is_in_session.store(is_read || is_claim, Ordering::Relaxed);
+    let claimant = is_claim.then(|| ClientClose(reader.has_closed.clone()));
     if is_read {
         request
             .extensions_mut()
@@ -271,7 +275,14 @@ fn answer(
     });
     let handler = routes.call(request);
     Box::pin(async move {
-        let mut response = handler.await;
+        let mut response = match claimant {
+            Some(close) => tokio::select! {
+                biased;
+                () = close.wait() => abandoned_claim(),
+                response = handler => response,
+            },
+            None => handler.await,
+        };
         observe::response(busy.exchange(), &response);
         if is_heavy || (!response.status().is_success() && !read.load(Ordering::Relaxed)) {
             response.headers_mut().insert(header::CONNECTION, CLOSE);
@@ -301,6 +312,12 @@ fn answer(
             busy: Some(busy),
         }))
     })
+}
+
+/// A worker that has stopped must get no lease, or that stream would wait for the lease to expire.
+fn abandoned_claim() -> Response {
+    let why = "the client closed its side of the connection during a claim; keep it open until the response";
+    Failure::new(ErrorCode::Invalid, why).into_response()
 }
 
 fn is_session(response: &Response) -> bool {

@@ -15,6 +15,7 @@ mod durable;
 mod entrance;
 mod import;
 mod links;
+mod queues;
 mod records;
 mod streams;
 mod usage;

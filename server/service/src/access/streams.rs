@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use millrace_api::access::{Names, Operation};
 use millrace_api::config::{Named, ResolvedStreamConfig, StreamConfig, StreamReconfiguration};
-use millrace_api::json::{StreamSummary, WatchSpec};
+use millrace_api::json::{QueueSpec, StreamSummary, WatchSpec};
 use millrace_api::name::{BasinName, StreamName};
+use millrace_metadata::record::watch::Watch;
 use millrace_server_base::error::ServiceError;
 use tokio::time::timeout;
 
@@ -86,10 +87,12 @@ impl Access {
         name: StreamName,
         request: CreateStream,
         watch: Option<WatchSpec>,
+        queue: Option<QueueSpec>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
-        let done = match watch
-            .map(|spec| self.authorize_watch(basin, &whole, spec))
+        let done = match Watch::requested(watch, queue)
+            .map_err(ServiceError::invalid)?
+            .map(|watch| self.authorize_watch(basin, &whole, watch))
             .transpose()?
         {
             Some(watch) => {
@@ -125,6 +128,7 @@ impl Access {
             .forked_from
             .and_then(|source| self.ctx.caller.shown(&source));
         info.watch = info.watch.map(|spec| self.shown_watch(&spec));
+        info.queue = info.queue.map(|spec| self.shown_queue(spec));
         StreamInfo { name, ..info }
     }
 

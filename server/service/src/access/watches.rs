@@ -1,4 +1,4 @@
-//! Watches. Their creator must be able to see all that they report, and their readers need only `read`.
+//! Watches, and the creation of queues. Their creator must be able to see all that they report, and their readers need only `read`.
 
 use std::time::Duration;
 
@@ -11,13 +11,15 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::record::tenant::Creator;
 use millrace_metadata::record::watch::Watch;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::Limited;
 use millrace_server_base::limits::rules::ROOT;
+use millrace_server_base::memory::Lease;
 
 use super::Access;
-use crate::audit::{Detail, Subject};
+use crate::audit::Subject;
 use crate::operations::page_limit;
 use crate::operations::types::ListRequest;
-use crate::watches::{LISTED_BYTES, Watches};
+use crate::watches::{LISTED_BYTES, Watches, detail};
 
 /// An estimate of the memory for a listed stream while the page waits for owners.
 const ITEM_BYTES: usize = 1024;
@@ -34,28 +36,37 @@ impl Access {
         &self,
         basin: &BasinName,
         name: &StreamName,
-        spec: WatchSpec,
+        mut watch: Watch,
     ) -> Result<Watch, ServiceError> {
         self.may(Operation::ListStreams, Some(basin), None, None)?;
         self.may(Operation::CheckTail, Some(basin), Some(name), None)?;
         let caller = &self.ctx.caller;
-        let [prefix, strip_prefix] =
-            [spec.prefix, spec.strip_prefix].map(|text| format!("{}{text}", caller.stream_prefix()));
-        let scope = caller.listed(|scope| &scope.streams);
-        let spec = WatchSpec { prefix, strip_prefix };
-        if !scope.cover(&Names::Prefix(spec.prefix.clone())) {
-            let why = "the access token does not allow list-streams and check-tail on every stream with the watch's prefix";
+        watch.spec.prefix.insert_str(0, caller.stream_prefix());
+        // A queue shows each worker the names that its token sees.
+        if !watch.is_queue() {
+            watch.spec.strip_prefix.insert_str(0, caller.stream_prefix());
+        }
+        if !self.sees_all(&watch.spec.prefix) {
+            let kind = watch.kind();
+            let why = format!(
+                "the access token does not allow list-streams and check-tail on every stream with the {kind}'s prefix"
+            );
             let error = ServiceError::new(ErrorCode::PermissionDenied, why);
-            let subject = || Subject::stream(basin, name).with(Detail::Watch { watch: spec });
+            let subject = || Subject::stream(basin, name).with(detail(&watch));
             self.audit_refusal(Operation::CreateStream, subject, &error);
             return Err(error);
         }
         Ok(Watch {
-            spec,
             creator: Some(self.creator()),
-            is_scoped: scope != Names::all(),
-            ..Watch::default()
+            is_scoped: !self.sees_all(""),
+            ..watch
         })
+    }
+
+    /// Whether the caller's scope has every stream with this whole prefix.
+    pub(super) fn sees_all(&self, prefix: &str) -> bool {
+        let scope = self.ctx.caller.listed(|scope| &scope.streams);
+        scope.cover(&Names::Prefix(prefix.to_owned()))
     }
 
     fn creator(&self) -> Creator {
@@ -94,10 +105,7 @@ impl Access {
     /// Removes the caller's automatic prefix. A watch outside the caller's scope shows only what its events do.
     pub(super) fn shown_watch(&self, WatchSpec { prefix, strip_prefix }: &WatchSpec) -> WatchSpec {
         let caller = &self.ctx.caller;
-        let is_in_scope = caller
-            .listed(|scope| &scope.streams)
-            .cover(&Names::Prefix(prefix.clone()));
-        let hidden = if is_in_scope {
+        let hidden = if self.sees_all(prefix) {
             caller.stream_prefix()
         } else {
             strip_prefix
@@ -107,6 +115,24 @@ impl Access {
         WatchSpec { prefix, strip_prefix }
     }
 
+    /// Waits for the read rate of a page of a watch or queue, and reserves its memory.
+    pub(super) async fn admit_list(
+        &self,
+        basin: &BasinName,
+        whole: &StreamName,
+        request: &ListRequest,
+    ) -> Result<(Option<Limited>, Lease), ServiceError> {
+        let limited = self.limited(basin, whole);
+        if let Some(limited) = &limited {
+            limited.read_within(LISTED_BYTES, RATE_PATIENCE).await?;
+        }
+        Ok((
+            limited,
+            self.responses()
+                .lease_now(page_limit(request.limit) * ITEM_BYTES)?,
+        ))
+    }
+
     pub async fn list_watched(
         &self,
         basin: &BasinName,
@@ -114,13 +140,7 @@ impl Access {
         request: ListRequest,
     ) -> Result<ListWatchedResponse, ServiceError> {
         let whole = self.enter(Operation::Read, basin, name)?;
-        let limited = self.limited(basin, &whole);
-        if let Some(limited) = &limited {
-            limited.read_within(LISTED_BYTES, RATE_PATIENCE).await?;
-        }
-        let _memory = self
-            .responses()
-            .lease_now(page_limit(request.limit) * ITEM_BYTES)?;
+        let (limited, _memory) = self.admit_list(basin, &whole, &request).await?;
         let page = self
             .watches()
             .list(&self.ctx, basin, &whole, request, limited.as_ref())

@@ -1,7 +1,7 @@
 //! What a record of the audit says.
 
 use millrace_api::access::{Expiry, Operation, Scope};
-use millrace_api::json::{Rfc3339, WatchSpec};
+use millrace_api::json::{QueueSpec, Rfc3339, WatchSpec};
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::{Outcome, TokensRevoked};
@@ -62,6 +62,14 @@ pub enum Detail {
     /// Of a new watch, whose readers learn the names with this prefix.
     Watch {
         watch: WatchSpec,
+    },
+    /// Of a new queue.
+    Queue {
+        queue: QueueSpec,
+    },
+    /// The number of streams in a queue's seek.
+    Seek {
+        seek: usize,
     },
     /// Of an operator's command.
     Command {

@@ -27,7 +27,12 @@ pub fn stream_info(record: &StreamRecord) -> StreamInfo {
         cipher: record.cipher,
         durable: durable_info(record),
         tag: tag_text(record.identity().tag),
-        watch: record.watch.as_ref().map(|watch| watch.spec.clone()),
+        watch: record
+            .watch
+            .as_ref()
+            .filter(|it| !it.is_queue())
+            .map(|it| it.spec.clone()),
+        queue: record.queue_spec(),
     }
 }
 

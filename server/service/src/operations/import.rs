@@ -70,6 +70,7 @@ impl Frontend {
         Ok(ImportSupport {
             imports_enabled: self.imports_enabled().await?,
             watches_enabled: self.metadata.has_feature(Feature::Watches).await?,
+            queues_enabled: self.metadata.has_feature(Feature::Queues).await?,
             durable_streams_enabled: self.metadata.has_feature(Feature::DurableStreams).await?,
         })
     }

@@ -73,6 +73,7 @@ use crate::audit::Audit;
 use crate::clusters::Clusters;
 use crate::context::RequestContext;
 use crate::metadata::{Metadata, change_error, read_error};
+use crate::queue_inbox::QueueInbox;
 
 pub(crate) use self::basins::{page_limit, request_key};
 pub(crate) use self::convert::provisioned_stream;
@@ -119,6 +120,7 @@ pub struct Frontend {
     admission: Admission,
     pub(crate) metadata: Metadata,
     pub accounts: Accounts,
+    pub(crate) queue_inbox: Arc<QueueInbox>,
     deadline_locks: Mutex<expiry::DeadlineLocks>,
     pub deletions: Deletions,
     idle_writers: durable::IdleWriters,
@@ -147,6 +149,7 @@ impl Frontend {
                 passed_on: Default::default(),
             },
             metadata,
+            queue_inbox: Arc::default(),
             deadline_locks: Default::default(),
             deletions: Deletions::default(),
             idle_writers: Default::default(),

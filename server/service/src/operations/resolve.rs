@@ -25,7 +25,7 @@ use super::{Frontend, read_error};
 use crate::context::RequestContext;
 
 pub(super) const READ_ONLY: &str =
-    "the stream is a watch, which clients cannot append to, trim, fence, close or fork";
+    "the stream is a watch or a queue, which clients cannot append to, trim, fence, close or fork";
 
 /// What the request is about to do. It decides which setting of the basin allows it to create the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub(crate) struct Lookup<'a> {
     pub ctx: &'a RequestContext,
     pub basin: &'a BasinName,
     pub stream: &'a StreamName,
+    /// If set, any other stream of this name counts as missing.
+    pub id: Option<StreamId>,
     pub intent: Intent,
     /// Whether an encrypted stream requires the request's key. Commands and tails are not encrypted.
     pub needs_key: bool,
@@ -60,6 +62,7 @@ impl<'a> Lookup<'a> {
             ctx,
             basin,
             stream,
+            id: None,
             intent,
             needs_key: true,
             renews: true,
@@ -68,6 +71,18 @@ impl<'a> Lookup<'a> {
 
     pub fn existing(ctx: &'a RequestContext, basin: &'a BasinName, stream: &'a StreamName) -> Self {
         Self::new(ctx, basin, stream, Intent::Existing)
+    }
+
+    /// Finds only this very stream.
+    pub fn of(ctx: &'a RequestContext, basin: &'a BasinName, record: &'a StreamRecord) -> Self {
+        Self {
+            id: Some(record.id),
+            ..Self::existing(ctx, basin, &record.name)
+        }
+    }
+
+    fn means(self, stream: &StreamRecord) -> bool {
+        self.id.is_none_or(|id| id == stream.id)
     }
 
     /// For a request that neither reads nor appends records.
@@ -179,6 +194,7 @@ impl Frontend {
         }
         if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
+            && lookup.means(&record)
             && lookup.may_use(&record)
             && !lookup.appends_to_watch(&record)
         {
@@ -203,7 +219,9 @@ impl Frontend {
                 .await
                 .map_err(|error| unsent(error, lookup))?;
         }
-        let found = self.look_up(basin_name, name);
+        let found = self
+            .look_up(basin_name, name)
+            .map(|found| found.filter(|it| lookup.means(it)));
         if let Ok(Some(record)) = &found {
             self.hold(lookup, record, arrival.as_ref());
         }
@@ -248,7 +266,7 @@ impl Frontend {
     }
 
     /// The stream with this name in this node's metadata. Fails if its basin is missing.
-    pub(super) fn look_up(
+    pub(crate) fn look_up(
         &self,
         basin_name: &BasinName,
         name: &StreamName,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use millrace_api::config::{BasinConfig, Cipher, Named, StreamConfig};
-use millrace_api::json::{DurableInfo, WatchSpec};
+use millrace_api::json::{DurableInfo, QueueSpec, WatchSpec};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, LocationName, RequestToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 
@@ -26,6 +26,7 @@ pub struct StreamInfo {
     pub durable: DurableInfo,
     pub tag: String,
     pub watch: Option<WatchSpec>,
+    pub queue: Option<QueueSpec>,
 }
 
 /// What creating or ensuring something did.

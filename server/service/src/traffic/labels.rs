@@ -10,24 +10,27 @@ pub enum Action {
     Unary(Operation),
     AppendSession,
     ReadSession,
+    /// A claim, or another change of a queue.
+    Queue,
     /// No operation of the API, or none that is known yet.
     Other,
 }
 
 impl Action {
     pub(super) const APPEND: Self = Self::Unary(Operation::Append);
-    pub(super) const COUNT: usize = Operation::ALL.len() + 3;
+    pub(super) const COUNT: usize = Operation::ALL.len() + 4;
 
     pub(super) fn all() -> impl Iterator<Item = Self> {
         let unary = Operation::ALL.iter().copied().map(Self::Unary);
-        unary.chain([Self::AppendSession, Self::ReadSession, Self::Other])
+        unary.chain([Self::AppendSession, Self::ReadSession, Self::Queue, Self::Other])
     }
 
     pub(super) fn index(self) -> usize {
         match self {
             Self::Unary(operation) => operation as usize,
-            Self::AppendSession => Self::COUNT - 3,
-            Self::ReadSession => Self::COUNT - 2,
+            Self::AppendSession => Self::COUNT - 4,
+            Self::ReadSession => Self::COUNT - 3,
+            Self::Queue => Self::COUNT - 2,
             Self::Other => Self::COUNT - 1,
         }
     }
@@ -41,6 +44,7 @@ impl Action {
             Self::Unary(operation) => operation.as_str().replace('-', "_"),
             Self::AppendSession => "append_session".into(),
             Self::ReadSession => "read_session".into(),
+            Self::Queue => "queue".into(),
             Self::Other => "other".into(),
         }
     }

@@ -1,4 +1,4 @@
-//! Watches: their creation, and the list with which a consumer starts. [`Publisher`] writes their events.
+//! Watches: their creation and that of queues, and the list with which a consumer starts. [`Publisher`] writes their events.
 
 mod encode;
 mod job;
@@ -11,17 +11,17 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use millrace_api::config::{Named, StreamConfig};
 use millrace_api::error::ErrorCode;
-use millrace_api::id::StreamId;
+use millrace_api::id::{BasinId, StreamId};
 use millrace_api::json::{self, ListWatchedResponse, WatchSpec};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::command::{self, CreateMode, CreateWatch};
 use millrace_metadata::query::StreamRecord;
-use millrace_metadata::record::tenant::Creator;
 use millrace_metadata::record::watch::{Event, Watch};
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::Limited;
 use millrace_server_base::usage::counter::Counter;
+use millrace_server_channel::message::ReadView;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::publisher::Publisher;
@@ -35,8 +35,8 @@ use crate::operations::{
 };
 
 /// How long a page waits for the owners of its streams, and how many requests to them it has in flight.
-const OWNERS_TIMEOUT: Duration = Duration::from_secs(2);
-const OWNER_REQUESTS_MAX: usize = 64;
+pub(crate) const OWNERS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const OWNER_REQUESTS_MAX: usize = 64;
 /// What a page costs of the `read-bytes` limits, and each of its streams beside its name.
 pub const LISTED_BYTES: usize = 128;
 
@@ -51,8 +51,9 @@ impl<'a> Watches<'a> {
         Self { frontend }
     }
 
-    pub async fn are_enabled(self) -> Result<bool, ServiceError> {
-        self.frontend.metadata.has_feature(Feature::Watches).await
+    /// Whether the cluster's version has this kind of stream.
+    pub async fn supports(self, watch: &Watch) -> Result<bool, ServiceError> {
+        self.frontend.metadata.has_feature(feature_of(watch)).await
     }
 
     /// Like [`Frontend::create_stream`]. The watch gets a random epoch.
@@ -64,8 +65,11 @@ impl<'a> Watches<'a> {
         request: CreateStream,
         watch: Watch,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        let requested = (json::StreamConfig::from(request.config.clone()), &watch.spec);
-        let request_key = request.request_token.map(|token| request_key(&token, &requested));
+        let requested = (json::StreamConfig::from(request.config.clone()), detail(&watch));
+        let request_key = request.request_token.map(|token| match &requested {
+            (config, Detail::Watch { watch }) => request_key(&token, &(config, watch)),
+            _ => request_key(&token, &requested),
+        });
         self.provision(
             ctx,
             basin,
@@ -84,13 +88,8 @@ impl<'a> Watches<'a> {
         basin: &BasinName,
         name: StreamName,
         config: Named<StreamConfig>,
-        spec: WatchSpec,
+        watch: Watch,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        let watch = Watch {
-            spec,
-            creator: Some(Creator::default()),
-            ..Watch::default()
-        };
         self.provision(ctx, basin, name, config, CreateMode::Ensure, watch)
             .await
     }
@@ -105,12 +104,15 @@ impl<'a> Watches<'a> {
         watch: Watch,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         self.frontend.admit()?;
-        watch.spec.validate().map_err(ServiceError::invalid)?;
+        watch.validate().map_err(ServiceError::invalid)?;
         config
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
-        if !self.are_enabled().await? {
-            return Err(ServiceError::invalid(needs_feature("a watch", Feature::Watches)));
+        if !self.supports(&watch).await? {
+            return Err(ServiceError::invalid(needs_feature(
+                &format!("a {}", watch.kind()),
+                feature_of(&watch),
+            )));
         }
         self.frontend.require_room_for(basin, &name)?;
         let most = match self.frontend.limits.streams_max(basin) {
@@ -119,9 +121,7 @@ impl<'a> Watches<'a> {
         };
         let has_tenants = self.frontend.metadata.has_feature(Feature::WatchTenants).await?;
         let now_ms = self.frontend.clock.later_ms();
-        let subject = Subject::stream(basin, &name).with(Detail::Watch {
-            watch: watch.spec.clone(),
-        });
+        let subject = Subject::stream(basin, &name).with(detail(&watch));
         let command = CreateWatch {
             create: command::CreateStream {
                 basin: basin.clone(),
@@ -187,7 +187,11 @@ impl<'a> Watches<'a> {
             .stream(id)?
             .ok_or_else(|| stream_not_found(name))?;
         let not_a_watch = || ServiceError::invalid(format!("stream {name:?} is not a watch"));
-        let watch = record.watch.as_deref().ok_or_else(not_a_watch)?;
+        let watch = record
+            .watch
+            .as_deref()
+            .filter(|it| !it.is_queue())
+            .ok_or_else(not_a_watch)?;
         let mut response = ListWatchedResponse {
             epoch: watch.epoch_text(),
             next_seq_num: view.tail.seq_num,
@@ -200,13 +204,35 @@ impl<'a> Watches<'a> {
             next_start_after: None,
         };
         self.frontend.usage.basin_did(basin, Counter::ListStreams);
-        let Some((prefix, after)) = listed_range(&watch.spec, &request) else {
-            return Ok(response);
+        let records;
+        (records, response.next_start_after) = self.page(record.basin, &watch.spec, &request, limited)?;
+        let deadline = Instant::now() + OWNERS_TIMEOUT;
+        let mut events = stream::iter(records)
+            .map(|record| self.current_event(record, deadline))
+            .buffered(OWNER_REQUESTS_MAX);
+        while let Some(event) = events.next().await {
+            response
+                .streams
+                .extend(event?.and_then(|event| watch.show(&event)));
+        }
+        Ok(response)
+    }
+
+    /// The streams of a page that `limited` can afford, and the `start_after` of the next page.
+    pub(crate) fn page(
+        self,
+        basin: BasinId,
+        spec: &WatchSpec,
+        request: &ListRequest,
+        limited: Option<&Limited>,
+    ) -> Result<(Vec<StreamRecord>, Option<String>), ServiceError> {
+        let Some((prefix, after)) = listed_range(spec, request) else {
+            return Ok((Vec::new(), None));
         };
         let limited = limited.and_then(|it| Some((it, it.read_rate()?)));
         let affordable = limited.map_or(usize::MAX, |(_, rate)| rate as usize / LISTED_BYTES + 1);
         let page = self.frontend.meta.state().list_stream_records(
-            record.basin,
+            basin,
             &prefix,
             &after,
             page_limit(request.limit).min(affordable),
@@ -219,17 +245,18 @@ impl<'a> Watches<'a> {
             limited.has_read(bytes);
         }
         let last = page.items.last().filter(|_| page.has_more);
-        response.next_start_after = last.map(|last| last.name[watch.spec.strip_prefix.len()..].to_owned());
-        let deadline = Instant::now() + OWNERS_TIMEOUT;
-        let mut events = stream::iter(page.items)
-            .map(|record| self.current_event(record, deadline))
-            .buffered(OWNER_REQUESTS_MAX);
-        while let Some(event) = events.next().await {
-            response
-                .streams
-                .extend(event?.and_then(|event| watch.show(&event)));
-        }
-        Ok(response)
+        let next = last.map(|last| last.name[spec.strip_prefix.len()..].to_owned());
+        Ok((page.items, next))
+    }
+
+    /// The state of an active stream, if its owner answers by the deadline.
+    pub(crate) async fn view_by(self, record: &StreamRecord, deadline: Instant) -> Option<ReadView> {
+        let open = record.open.filter(|_| Instant::now() < deadline)?;
+        let channel = self.frontend.channels.get(open.channel).ok()??;
+        timeout_at(deadline, ask_view(&channel, record.id))
+            .await
+            .ok()?
+            .ok()
     }
 
     /// If the owner does not answer, the flushed state is enough: the flush of any later record queues an event.
@@ -241,10 +268,7 @@ impl<'a> Watches<'a> {
         if record.deletion.is_some() || !record.is_watchable() {
             return Ok(None);
         }
-        if let Some(open) = record.open.filter(|_| Instant::now() < deadline)
-            && let Ok(Some(channel)) = self.frontend.channels.get(open.channel)
-            && let Ok(Ok(view)) = timeout_at(deadline, ask_view(&channel, record.id)).await
-        {
+        if let Some(view) = self.view_by(&record, deadline).await {
             return Ok(record.event_at(view.tail.seq_num, view.closed_at));
         }
         let event = record.flushed_event();
@@ -256,6 +280,28 @@ impl<'a> Watches<'a> {
             ));
         }
         Ok(event)
+    }
+}
+
+fn feature_of(watch: &Watch) -> Feature {
+    if watch.is_queue() {
+        Feature::Queues
+    } else {
+        Feature::Watches
+    }
+}
+
+/// For the audit log.
+pub(crate) fn detail(watch: &Watch) -> Detail {
+    let spec = watch.spec.clone();
+    match watch.max_attempts {
+        Some(max_attempts) => Detail::Queue {
+            queue: json::QueueSpec {
+                prefix: spec.prefix,
+                max_attempts,
+            },
+        },
+        None => Detail::Watch { watch: spec },
     }
 }
 

@@ -8,6 +8,7 @@ mod little_memory;
 mod many;
 mod options;
 mod proxy;
+mod queue;
 mod watch;
 
 use millrace_client::{BasinConfig, Client, Stream, StreamConfig};

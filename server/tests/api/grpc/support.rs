@@ -66,7 +66,6 @@ impl Api {
     pub async fn stream(&mut self) -> String {
         let stream = unique("stream");
         let create = CreateStreamRequest {
-            watch: None,
             basin: self.basin.clone(),
             stream: stream.clone(),
             ..Default::default()

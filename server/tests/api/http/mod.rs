@@ -24,6 +24,7 @@ mod links;
 mod locations;
 mod memory;
 mod overview;
+mod queues;
 mod quotas;
 mod read;
 mod root_token;

@@ -15,7 +15,7 @@ async fn create(api: &Api, name: &str, watch: Value) -> Reply {
         .await
 }
 
-async fn durable(
+pub(super) async fn durable(
     api: &Api,
     method: Method,
     name: &str,
@@ -224,7 +224,7 @@ async fn a_tenant_watches_only_its_own_streams_under_its_own_names() {
 }
 
 /// A token for the streams with this prefix, which can issue others.
-async fn scoped(issuer: &Api, prefix: &str) -> Api {
+pub(super) async fn scoped(issuer: &Api, prefix: &str) -> Api {
     let ops = [
         "create-stream",
         "delete-stream",

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::json::WatchSpec;
+use millrace_metadata::record::watch::Watch;
 use millrace_server_service::watches::Watches;
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
@@ -25,7 +26,9 @@ async fn a_deletion_is_repeated_after_an_event_that_was_in_flight_and_an_event_t
             &node.basin,
             watch.clone(),
             Default::default(),
-            WatchSpec::new("s"),
+            Watch::requested(Some(WatchSpec::new("s")), None)
+                .unwrap()
+                .unwrap(),
         );
         created.await.unwrap();
         sleep(Duration::from_secs(5)).await;

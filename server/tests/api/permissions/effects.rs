@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::scopes::{Least, PREFIX, least};
-use super::table::{Effect, Reach, Setup, rows};
+use super::table::{Effect, Reach, Row, Setup, rows};
 use super::trial::{Trial, check_all, code, counters, expect, pairs};
 use super::world::{World, issue};
 use crate::http::access_tokens::{ROOT, node};
@@ -28,8 +28,9 @@ async fn every_request_meters_the_bytes_of_its_row_once_and_flushes_only_if_it_s
     let (root, rows) = (Caller::at(node.addr).with_token(ROOT), rows());
     let trials = Trial::all(&root, pairs(&rows)).await;
     let counted = async || counters(&node, ["appended_bytes", "read_bytes", "flushes"]).await;
-    let filled = trials.iter().filter(|it| it.world.row.read() > Some(0)).count();
-    let total = Cell::new([9 * filled as u64, 0, 0]);
+    let bytes = |has: fn(&Row) -> bool| 9 * trials.iter().filter(|it| has(it.world.row)).count() as u64;
+    let filled = bytes(|row| row.read() > Some(0) || matches!(row.setup, Setup::Queue | Setup::Leased));
+    let total = Cell::new([filled, bytes(|row| row.setup == Setup::Leased), 0]);
     check_all(&trials, 1, async |_, trial| {
         let (row, [mut appended, mut read, mut flushes]) = (trial.world.row, total.get());
         if row.setup == Setup::Stream && row.read().is_none() {

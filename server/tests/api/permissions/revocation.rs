@@ -29,20 +29,31 @@ async fn a_request_that_waits_for_its_body_is_refused() {
 }
 
 #[tokio::test]
-async fn a_request_that_waits_for_the_tail_or_a_producers_turn_ends() {
+async fn a_request_that_waits_for_the_tail_for_work_or_for_a_producers_turn_ends() {
     const EARLY: &[(&str, &str)] = &[
         ("producer-id", "p"),
         ("producer-epoch", "0"),
         ("producer-seq", "5"),
     ];
     let (node, mut rows) = (node(|_| {}), rows());
-    rows.retain(|row| ["read", "read and create", "long poll", "POST as a producer"].contains(&row.name));
+    rows.retain(|row| {
+        [
+            "read",
+            "read and create",
+            "long poll",
+            "POST as a producer",
+            "claim",
+        ]
+        .contains(&row.name)
+    });
     let trials = Trial::all(&Caller::at(node.addr).with_token(ROOT), pairs(&rows)).await;
     check_all(&trials, 100, async |_, trial| {
         let (api, row) = (&trial.api, trial.world.row);
         let request = async {
             match row.request {
                 Request::Read => code(api.read("tail_offset=0&wait=60").await),
+                // The first claim takes all the work.
+                Request::Call(_) => code(api.call(Call::Claim).await.and(api.call(Call::Claim).await)),
                 _ if row.changes => code(durable(api, &Durable(Method::POST, "", EARLY, "x")).await),
                 _ => code(durable(api, &Durable(Method::GET, "offset=now&live=long-poll", &[], "")).await),
             }

@@ -79,7 +79,7 @@ pub fn least(row: &Row, way: Least, used: [&str; 3]) -> Grant {
             (Reach::Any | Reach::AllOrNone, _) => None,
         };
     }
-    if row.setup == Setup::Source {
+    if matches!(row.setup, Setup::Source | Setup::Queue | Setup::Leased) {
         scope.streams = Some(Names::Prefix(used[1].into()));
     }
     match way {

@@ -39,6 +39,10 @@ pub enum Setup {
     Source,
     /// The stream is a watch that has announced its epoch.
     Watch,
+    /// The stream is a queue in which the source is ready.
+    Queue,
+    /// The same, but the source is leased.
+    Leased,
 }
 
 /// What an allowed request does. The tests also check that it does nothing that its row leaves out.
@@ -198,6 +202,14 @@ pub fn rows() -> Vec<Row> {
         changes("create a watch", Source, Request::Named(|api| Call::CreateWatch(api.stream.clone())), &[Op::CreateStream], stream,
             &[NewStream]).also(&[Op::ListStreams, Op::CheckTail]),
         reads("list watched streams", Watch, call(Call::ListWatched), &[Op::Read], stream, &[ListsWatched]),
+        changes("create a queue", Source, Request::Named(|api| Call::CreateQueue(api.stream.clone())), &[Op::CreateStream], stream,
+            &[NewStream]).also(&[Op::ListStreams, Op::CheckTail]),
+        reads("list queued streams", Queue, call(Call::ListQueued), &[Op::Read], stream, &[ListsWatched]),
+        changes("claim", Queue, call(Call::Claim), &[Op::Read], stream, &[Reads(9), Session]).also(&[Op::Append]),
+        changes("acknowledge", Leased, call(Call::Ack), &[Op::Read], stream, &[]).also(&[Op::Append]),
+        reads("extend a lease", Leased, call(Call::Extend), &[Op::Read], stream, &[]).also(&[Op::Append]),
+        changes("fail a lease", Leased, call(Call::Fail), &[Op::Read], stream, &[]).also(&[Op::Append]),
+        changes("seek", Queue, call(Call::Seek), &[Op::Read], stream, &[]).also(&[Op::ReconfigureStream]),
 
         changes("append", Stream, append(&[data()]), &[Op::Append], stream, &[Appends(9)]),
         changes("fence", Stream, append(&[fence("mine")]), &[Op::Append], stream, &[Appends(19)]).also(&[Op::Fence]),

@@ -53,6 +53,19 @@ impl<'a> World<'a> {
                 })
                 .await;
             }
+            Setup::Queue | Setup::Leased => {
+                root.ok(Call::CreateQueue(root.stream.clone())).await;
+                let source = root.on(&format!("{}-source", root.stream));
+                source.ok(Call::CreateStream(json!({}))).await;
+                source.write(&["x"]).await;
+                eventually("the source is ready", async || {
+                    root.ok(Call::ListQueued).await["counts"]["ready"] == 1
+                })
+                .await;
+                if row.setup == Setup::Leased {
+                    root.options.lease = root.ok(Call::Claim).await["lease"].as_str().unwrap().into();
+                }
+            }
             Setup::Token => drop(issue(&root, &root.basin, &Scope::all().into()).await),
             Setup::Import => {
                 let body = json!({"origin": "source", "start": {"seq_num": IMPORT_START, "timestamp": 5}});
@@ -120,6 +133,7 @@ impl<'a> World<'a> {
             get("/v1/basins/{basin}/import"),
         ];
         calls.extend([Call::ListTokens(own()), get("/v1/imports"), Call::GetStream]);
+        calls.extend(matches!(self.row.setup, Setup::Queue | Setup::Leased).then_some(Call::ListQueued));
         // That would create the stream.
         calls.extend((self.row.setup != Setup::AutoCreate).then_some(Call::CheckTail));
         let mut state = futures::future::join_all(calls.into_iter().map(|call| self.root.call(call))).await;

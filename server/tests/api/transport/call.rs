@@ -31,6 +31,14 @@ pub enum Call {
     /// Of the streams with this prefix.
     CreateWatch(String),
     ListWatched,
+    CreateQueue(String),
+    /// Returns the `lease`. It and the next four change the stream whose name is the queue's with `-source`.
+    Claim,
+    Ack,
+    Extend,
+    Fail,
+    Seek,
+    ListQueued,
     ListTokens(List),
     IssueToken(Value),
     RevokeToken(String),

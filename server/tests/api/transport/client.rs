@@ -99,6 +99,7 @@ fn ensured<T>((outcome, item): (Outcome, T), show: fn(T) -> Value) -> Value {
 
 pub async fn call(api: &Caller, call: Call) -> Result<Value> {
     let (client, basin, stream) = handles(api)?;
+    let (queue, lease) = (basin.queue(stream.name())?, &api.options.lease);
     let list = |List(prefix, after, limit)| {
         let options = ListOptions::default().prefix(prefix);
         options.start_after(after).page_size(limit)
@@ -139,6 +140,13 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         Call::CheckTail => json!({"tail": stream.check_tail().await?}),
         Call::CreateWatch(prefix) => stream_item(stream.create_watch(prefix, Default::default()).await?),
         Call::ListWatched => json!(format!("{:?}", stream.follow_watch().next().await.unwrap()?)),
+        Call::CreateQueue(prefix) => json!(queue.create(&*prefix).await?),
+        Call::Claim => json!({"lease": queue.claim(Default::default()).await?.unwrap().lease}),
+        Call::Ack => json!(queue.ack(lease, 1).await?),
+        Call::Extend => json!(queue.extend(lease, Duration::from_secs(3600)).await?),
+        Call::Fail => json!(queue.fail(lease, "no").await?),
+        Call::Seek => json!(queue.seek(&format!("{}-source", api.stream), Some(1)).await?),
+        Call::ListQueued => json!(format!("{:?}", queue.list(None, "").await?)),
         Call::CreateLink => json!({"path": stream.read_link(Duration::from_secs(3600)).await?.path()}),
         Call::ListTokens(options) => {
             let reply = client.tokens_page(list(options)).await?;

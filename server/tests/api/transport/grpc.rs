@@ -249,6 +249,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         Call::CreateStream(config) => {
             let request = CreateStreamRequest {
                 watch: None,
+                queue: None,
                 basin,
                 stream,
                 config: Some(stream_config(&config)),
@@ -290,13 +291,46 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         }
         Call::CreateWatch(prefix) => {
             let watch = Some(Watch { prefix, strip_prefix: String::new() });
-            let request = CreateStreamRequest { basin, stream, config: None, request_token, watch };
+            let request = CreateStreamRequest { basin, stream, config: None, request_token, watch, queue: None };
             let reply: CreateStreamResponse = unary(api, "BasinService/CreateStream", request).await?;
             stream_item(reply.stream.unwrap())
         }
         Call::ListWatched => {
             let request = ListWatchedRequest { basin, stream, ..Default::default() };
             let reply: ListWatchedResponse = unary(api, "BasinService/ListWatched", request).await?;
+            json!(format!("{reply:?}"))
+        }
+        Call::CreateQueue(prefix) => {
+            let queue = Some(Queue { prefix, max_attempts: None });
+            let request = CreateStreamRequest { basin, stream, config: None, request_token, watch: None, queue };
+            let reply: CreateStreamResponse = unary(api, "BasinService/CreateStream", request).await?;
+            stream_item(reply.stream.unwrap())
+        }
+        Call::Claim => {
+            let request = ClaimRequest { basin, queue: stream, lease_secs: Some(3600), ..Default::default() };
+            let reply: ClaimResponse = unary(api, "QueueService/Claim", request).await?;
+            json!({"lease": reply.lease})
+        }
+        Call::Ack => {
+            let request = AckRequest { basin, queue: stream, lease: api.options.lease.clone(), next: 1 };
+            json!(unary::<()>(api, "QueueService/Ack", request).await?)
+        }
+        Call::Extend => {
+            let request = ExtendRequest { basin, queue: stream, lease: api.options.lease.clone(), lease_secs: Some(3600) };
+            json!(unary::<()>(api, "QueueService/Extend", request).await?)
+        }
+        Call::Fail => {
+            let request = FailRequest { basin, queue: stream, lease: api.options.lease.clone(), error: "no".into() };
+            json!(unary::<()>(api, "QueueService/Fail", request).await?)
+        }
+        Call::Seek => {
+            let streams = vec![SeekTarget { stream: format!("{stream}-source"), next: Some(1) }];
+            let reply: SeekResponse = unary(api, "QueueService/Seek", SeekRequest { basin, queue: stream, streams }).await?;
+            json!(format!("{reply:?}"))
+        }
+        Call::ListQueued => {
+            let request = ListQueuedRequest { basin, queue: stream, ..Default::default() };
+            let reply: ListQueuedResponse = unary(api, "QueueService/ListQueued", request).await?;
             json!(format!("{reply:?}"))
         }
         Call::CreateLink => {

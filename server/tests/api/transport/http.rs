@@ -137,7 +137,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             period.start, period.end
         ))
     };
-    let (basin, stream) = ("/v1/basins/{basin}", "/v1/streams/{stream}");
+    let (basin, stream, lease) = ("/v1/basins/{basin}", "/v1/streams/{stream}", &api.options.lease);
     let (method, target, body) = match call.clone() {
         Call::ListBasins(page) => list("basins", page),
         Call::CreateBasin(config) => post("/v1/basins", json!({"basin": api.basin, "config": config})),
@@ -156,7 +156,25 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             "/v1/streams",
             json!({"stream": api.stream, "watch": {"prefix": prefix}}),
         ),
-        Call::ListWatched => get("/v1/streams/{stream}/watched"),
+        Call::ListWatched | Call::ListQueued => get("/v1/streams/{stream}/watched"),
+        Call::CreateQueue(prefix) => post(
+            "/v1/streams",
+            json!({"stream": api.stream, "queue": {"prefix": prefix}}),
+        ),
+        Call::Claim => post("/v1/streams/{stream}/claim", json!({"lease_secs": 3600})),
+        Call::Ack => post("/v1/streams/{stream}/ack", json!({"lease": lease, "next": 1})),
+        Call::Extend => post(
+            "/v1/streams/{stream}/extend",
+            json!({"lease": lease, "lease_secs": 3600}),
+        ),
+        Call::Fail => post(
+            "/v1/streams/{stream}/fail",
+            json!({"lease": lease, "error": "no"}),
+        ),
+        Call::Seek => {
+            let streams = [json!({"stream": format!("{}-source", api.stream), "next": 1})];
+            post("/v1/streams/{stream}/seek", json!({"streams": streams}))
+        }
         Call::CreateLink => post("/v1/streams/{stream}/read-links", json!({})),
         Call::ListTokens(page) => list("access-tokens", page),
         Call::IssueToken(token) => post("/v1/access-tokens", token),
@@ -179,10 +197,14 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
     let status = match call {
         Call::Http(..) => return Ok(serde_json::from_slice(&reply.body).unwrap_or_default()),
         // As in S2, a replayed creation is 201 for a stream and 200 for a basin.
-        Call::CreateStream(_) | Call::CreateWatch(_) | Call::CreateLink | Call::IssueToken(_) => 201,
+        Call::CreateStream(_)
+        | Call::CreateWatch(_)
+        | Call::CreateQueue(_)
+        | Call::CreateLink
+        | Call::IssueToken(_) => 201,
         _ if outcome.as_deref() == Some("created") => 201,
         Call::DeleteBasin | Call::DeleteStream => 202,
-        Call::RevokeToken(_) => 204,
+        Call::RevokeToken(_) | Call::Ack | Call::Extend | Call::Fail => 204,
         _ => 200,
     };
     let reply = reply.expect(status);

@@ -123,6 +123,8 @@ pub struct Caller {
 
 #[derive(Clone, Default)]
 pub struct Options {
+    /// For the requests of a queue's worker.
+    pub lease: String,
     pub key: Option<[u8; 32]>,
     pub request_token: Option<String>,
     /// For a stream that the request creates automatically.

@@ -368,6 +368,13 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         Call::CreateLink
         | Call::CreateWatch(_)
         | Call::ListWatched
+        | Call::CreateQueue(_)
+        | Call::Claim
+        | Call::Ack
+        | Call::Extend
+        | Call::Fail
+        | Call::Seek
+        | Call::ListQueued
         | Call::RevokeTokenTree(_)
         | Call::Http(..) => return Err(Refusal::Unsupported),
     })

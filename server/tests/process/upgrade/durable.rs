@@ -38,7 +38,11 @@ pub async fn assert_finalizes(node: &Running) {
             "{refused}"
         ),
     }
+    let queue = client.basin(BASIN).unwrap().queue("queue").unwrap();
+    let refused = queue.create("fork").await.unwrap_err();
+    assert!(refused.to_string().contains("needs version 6"), "{refused}");
     assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
+    queue.create("fork").await.unwrap();
     if !has_watches {
         watch.create_watch(STREAM, Default::default()).await.unwrap();
     }
@@ -72,6 +76,8 @@ pub async fn assert_finalizes(node: &Running) {
     }
     assert_eq!(read(node, "fork").await, (format!("{kept}!"), false));
     assert_eq!(read(node, STREAM).await, (kept, true));
+    let job = queue.claim(Default::default()).await.unwrap().unwrap();
+    assert_eq!((job.records.len(), &job.records[0].body[..]), (1, &b"!"[..]));
     while !matches!(next().await, WatchUpdate::Stream(it) if it.closed && it.tail == 201) {}
 }
 
@@ -119,7 +125,7 @@ async fn read(node: &Running, stream: &str) -> (String, bool) {
 
 #[tokio::test]
 #[ignore = "needs the programs of earlier releases, which dev/scripts/release.sh builds"]
-async fn clients_notice_that_an_earlier_release_creates_a_plain_stream_instead_of_a_watch()
+async fn clients_notice_that_an_earlier_release_creates_a_plain_stream_instead_of_a_watch_or_queue()
 -> anyhow::Result<()> {
     let scratch = Scratch::new("no-watches")?;
     let node = Node::local(scratch.path(), "node");
@@ -150,5 +156,20 @@ async fn clients_notice_that_an_earlier_release_creates_a_plain_stream_instead_o
     run(&mut millrace(&create))
         .await
         .assert_fails("does not support watches");
+    let refused = basin.queue("c")?.create("s").await.unwrap_err();
+    assert!(
+        refused.to_string().contains("does not support queues"),
+        "{refused}"
+    );
+    run(&mut millrace(&[
+        "create",
+        &format!("{BASIN}/d"),
+        "--queue",
+        "s",
+        "--url",
+        server.url(),
+    ]))
+    .await
+    .assert_fails("does not support queues");
     server.kill().await
 }

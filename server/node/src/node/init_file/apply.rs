@@ -10,8 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use millrace_api::config::{BasinConfig, Named, StreamConfig};
 use millrace_api::error::ErrorCode;
-use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_metadata::record::watch::Watch;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::error::ServiceError;
@@ -42,7 +42,7 @@ struct Entry {
 
 enum Kind {
     Basin(Option<Named<BasinConfig>>),
-    Stream(StreamName, Named<StreamConfig>, Option<WatchSpec>),
+    Stream(StreamName, Named<StreamConfig>, Option<Watch>),
 }
 
 /// How many entries had each outcome.
@@ -281,21 +281,23 @@ async fn ensure_stream(
     basin: &BasinName,
     stream: &StreamName,
     config: Named<StreamConfig>,
-    watch: Option<WatchSpec>,
+    watch: Option<Watch>,
 ) -> Result<Option<ProvisionOutcome>, ServiceError> {
-    if watch.is_some() && !Watches::of(frontend).are_enabled().await? {
+    if let Some(watch) = &watch
+        && !Watches::of(frontend).supports(watch).await?
+    {
         tracing::warn!(
             %basin,
             %stream,
-            "skipping this watch of the init file; finalize the upgrade, then restart to create it"
+            "skipping this {} of the init file; finalize the upgrade, then restart to create it", watch.kind()
         );
         return Ok(None);
     }
     let (ctx, name) = (RequestContext::internal(), stream.clone());
     let done = match watch {
         Some(watch) => {
-            if let Some(why) = prefixes::mistake(&watch.prefix, Some(basin.as_str())) {
-                tracing::warn!(%basin, %stream, why, "this watch of the init file may match no stream");
+            if let Some(why) = prefixes::mistake(&watch.spec.prefix, Some(basin.as_str())) {
+                tracing::warn!(%basin, %stream, why, "this {} of the init file may match no stream", watch.kind());
             }
             Watches::of(frontend)
                 .ensure(ctx, basin, name, config, watch)

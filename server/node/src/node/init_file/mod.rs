@@ -10,8 +10,8 @@ mod spec;
 use std::path::{Path, PathBuf};
 
 use millrace_api::config::{BasinConfig, Named, StreamConfig};
-use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, InvalidName, StreamName};
+use millrace_metadata::record::watch::Watch;
 use millrace_server_base::text_file;
 
 pub(super) use self::apply::Pending;
@@ -29,7 +29,7 @@ struct Basin {
     name: BasinName,
     /// `None` leaves an existing basin unchanged.
     config: Option<Named<BasinConfig>>,
-    streams: Vec<(StreamName, Named<StreamConfig>, Option<WatchSpec>)>,
+    streams: Vec<(StreamName, Named<StreamConfig>, Option<Watch>)>,
 }
 
 #[derive(Debug, thiserror::Error)]

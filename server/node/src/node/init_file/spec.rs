@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millrace_api::config::{BasinConfig, Cipher, Named, RetentionPolicy, StreamConfig, TimestampingMode};
-use millrace_api::json::WatchSpec;
+use millrace_api::json::{QueueSpec, WatchSpec};
 use millrace_api::name::{BasinName, ClassName, InvalidName, StreamName};
 use millrace_metadata::record::watch::Watch;
 use serde::Deserialize;
@@ -36,6 +36,7 @@ struct StreamSpec {
     name: String,
     config: Option<StreamSettings>,
     watch: Option<WatchSpec>,
+    queue: Option<QueueSpec>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -108,18 +109,19 @@ impl BasinSpec {
         let streams = self.streams.unwrap_or_default().into_iter();
         let streams = streams.map(|stream| {
             let config = stream.config.unwrap_or_default().check()?;
-            validate(config.config, stream.watch.as_ref()).map_err(|cause| InitError::Entry {
-                name: format!("{name}/{}", stream.name),
-                cause,
-            })?;
+            let watch =
+                validate(config.config, stream.watch, stream.queue).map_err(|cause| InitError::Entry {
+                    name: format!("{name}/{}", stream.name),
+                    cause,
+                })?;
             Ok((
                 StreamName::new(&stream.name).map_err(bad_name(&stream.name))?,
                 config,
-                stream.watch,
+                watch,
             ))
         });
         let default = config.default_stream_config.unwrap_or_default().check()?;
-        validate(default.config, None).map_err(|cause| InitError::Entry {
+        validate(default.config, None, None).map_err(|cause| InitError::Entry {
             name: name.to_string(),
             cause,
         })?;
@@ -163,13 +165,17 @@ impl StreamSettings {
 }
 
 /// Refuses what the metadata would refuse in any state.
-fn validate(config: StreamConfig, watch: Option<&WatchSpec>) -> Result<(), String> {
+fn validate(
+    config: StreamConfig,
+    watch: Option<WatchSpec>,
+    queue: Option<QueueSpec>,
+) -> Result<Option<Watch>, String> {
     config.validate().map_err(|error| error.to_string())?;
-    if let Some(watch) = watch {
-        watch.validate()?;
+    let watch = Watch::requested(watch, queue)?;
+    if watch.is_some() {
         Watch::checked_config(config)?;
     }
-    Ok(())
+    Ok(watch)
 }
 
 fn bad_name(name: &str) -> impl FnOnce(InvalidName) -> InitError {

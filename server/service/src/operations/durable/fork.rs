@@ -15,6 +15,7 @@ use millrace_api::position::SeqNum;
 use millrace_api::proto::{AppendRecord, SequencedRecord};
 use millrace_metadata::command::{AbandonImport, FORK_DEPTH_MAX, FinishFork};
 use millrace_metadata::query::{ChainLink, ForkRequest};
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Limited, StorageClaim};
 use prost::encoding::message;
@@ -255,7 +256,13 @@ impl Creation<'_> {
                 self.import(&ctx, batch).await?;
             }
             let tags = inherited.tags.inherited_through(prefix.shared);
+            let has_queues = frontend
+                .meta
+                .version()
+                .map_err(|error| read_error(&error))?
+                .has(Feature::Queues);
             let command = |now_ms| FinishFork {
+                body_from: (has_queues && tail > prefix.tail).then_some(prefix.tail),
                 stream: id,
                 source: source_id,
                 tail,

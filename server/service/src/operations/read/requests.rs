@@ -12,6 +12,7 @@ use millrace_server_base::limits::Limited;
 use millrace_server_base::traces::Span;
 use millrace_server_base::usage::OfBasin;
 use millrace_server_base::usage::counter::Counter;
+use millrace_server_channel::message::ReadView;
 use tokio::time::{Instant, timeout_at};
 
 use super::memory::start_again;
@@ -30,22 +31,36 @@ impl Frontend {
         ctx: &RequestContext,
         basin: &BasinName,
         stream: &StreamName,
-        mut request: ReadRequest,
+        request: ReadRequest,
         limited: Option<&Limited>,
         memory: &mut ReadMemory,
     ) -> Result<RecordBatch, ServiceError> {
-        limited.map_or(Ok(()), Limited::may_read)?;
         let lookup = Lookup::new(ctx, basin, stream, Intent::Read);
+        Ok(self.read_with_view(lookup, request, limited, memory).await?.0)
+    }
+
+    /// [`Self::read`], with the stream's state as of the last records.
+    pub(crate) async fn read_with_view(
+        self: &Arc<Self>,
+        lookup: Lookup<'_>,
+        mut request: ReadRequest,
+        limited: Option<&Limited>,
+        memory: &mut ReadMemory,
+    ) -> Result<(RecordBatch, ReadView), ServiceError> {
+        limited.map_or(Ok(()), Limited::may_read)?;
+        let Lookup {
+            ctx, basin, stream, ..
+        } = lookup;
         let span = self.trace("read", ctx.trace_parent, (basin, stream));
         let attempts = async {
             loop {
-                let (batch, used) = self
+                let (batch, view, used) = self
                     .collect_batch(lookup, span.as_deref(), request, memory)
                     .await?;
                 if memory.try_reserve(batch.count, batch.metered_bytes) {
                     limited.map_or(Ok(()), |limited| limited.reply(batch.metered_bytes))?;
                     used.read(batch.metered_bytes);
-                    return Ok(batch);
+                    return Ok((batch, view));
                 }
                 let first = batch.end_seq() - batch.count as u64;
                 // No budget covers these records.
@@ -134,7 +149,7 @@ impl Frontend {
         span: Option<&Span>,
         mut request: ReadRequest,
         memory: &mut ReadMemory,
-    ) -> Result<(RecordBatch, OfBasin), ServiceError> {
+    ) -> Result<(RecordBatch, ReadView, OfBasin), ServiceError> {
         let at_most = |limit: Option<usize>, max: usize| Some(limit.unwrap_or(max).min(max));
         request.limits.count = at_most(request.limits.count, BATCH_RECORDS_MAX);
         request.limits.bytes = at_most(request.limits.bytes, BATCH_METERED_BYTES_MAX);
@@ -178,7 +193,7 @@ impl Frontend {
         }
         let tail = session.view.map(|view| view.tail);
         all.tail = tail.filter(|tail| all.count == 0 || all.end_seq() == tail.seq_num);
-        Ok((all, session.meter.used))
+        Ok((all, session.view(), session.meter.used))
     }
 
     /// Finds the stream's owner and the first record.

@@ -1,0 +1,300 @@
+//! Queues: creating one, and the single requests of a worker.
+
+mod steer;
+mod work;
+
+use std::time::Duration;
+
+use millrace_api::grpc::{self, AckRequest, ClaimRequest, ExtendRequest, FailRequest};
+use millrace_api::limits::{CLAIM_WAIT_DEFAULT, QUEUE_ERROR_LEN_MAX};
+
+pub use self::steer::{QueuePage, QueuedStream, StreamState};
+pub use self::work::WorkOptions;
+use crate::basin::request_token;
+use crate::info::was_missing;
+use crate::retry::Safety;
+use crate::stream::SERVER_WAIT_MAX;
+use crate::{Basin, Error, ListOptions, ReadBatch, SeqNum, SequencedRecord, Stream, StreamConfig, rpc};
+
+/// A handle to a queue, with which a pool of workers handles every new record under a prefix, each stream in order.
+/// Created by [`Basin::queue`], and cheap to clone.
+///
+/// A record is delivered until it is acknowledged, so it may be handled more than once. [`work`](Self::work) is the
+/// whole loop of a worker. A worker's token needs `read` on the queue and its prefix, and `append` on the queue.
+#[derive(Clone)]
+pub struct Queue {
+    basin: Basin,
+    stream: Stream,
+}
+
+/// The settings of a new queue. A prefix converts into this.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueConfig {
+    prefix: String,
+    max_attempts: Option<u32>,
+}
+
+impl QueueConfig {
+    /// A queue for the streams whose names start with `prefix`.
+    pub fn new(prefix: impl Into<String>) -> Self {
+        Self {
+            prefix: prefix.into(),
+            max_attempts: None,
+        }
+    }
+
+    /// Parks a stream after this many failures without progress. Default: 20.
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.max_attempts = Some(attempts);
+        self
+    }
+}
+
+impl From<&str> for QueueConfig {
+    fn from(prefix: &str) -> Self {
+        Self::new(prefix)
+    }
+}
+
+/// The options of [`Queue::claim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClaimOptions {
+    wait: Option<Duration>,
+    lease: Option<Duration>,
+    count: Option<u32>,
+}
+
+impl ClaimOptions {
+    /// Waits this long for work, and at most 55 seconds. Default: 20 seconds.
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.wait = Some(wait);
+        self
+    }
+
+    /// The length of the lease, rounded up to a second, and at most an hour. Default: 30 seconds.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease = Some(lease);
+        self
+    }
+
+    /// The most records in a job. Default: 1,000.
+    pub fn count(mut self, count: u32) -> Self {
+        self.count = Some(count);
+        self
+    }
+}
+
+/// The next records of one stream, and the lease on it.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Job {
+    /// The stream's name, as the worker's token sees it.
+    pub stream: String,
+    /// Distinguishes the stream from earlier ones of its name. With the name and a sequence number, it identifies a record.
+    pub tag: String,
+    /// The records, without commands. Empty if the job only reports `skipped` or `closed`.
+    pub records: Vec<SequencedRecord>,
+    /// The position that acknowledges the whole job.
+    pub next: SeqNum,
+    /// Identifies the lease. It is also a valid [`FencingToken`](crate::FencingToken).
+    pub lease: String,
+    /// 1, plus the failures since the stream's last progress.
+    pub attempt: u32,
+    /// The number of records that were trimmed or had expired before they could be delivered.
+    pub skipped: u64,
+    /// Whether the stream was [closed](Stream::close) after these records.
+    pub closed: bool,
+}
+
+impl Basin {
+    /// Returns a handle to a queue. This makes no request. A queue is a stream of the basin, so [`Stream::delete`]
+    /// deletes it.
+    ///
+    /// # Errors
+    /// As for [`stream`](Self::stream).
+    pub fn queue(&self, name: impl AsRef<str>) -> Result<Queue, Error> {
+        Ok(Queue {
+            basin: self.clone(),
+            stream: self.stream(name)?,
+        })
+    }
+}
+
+impl Queue {
+    /// Sets the encryption key, which all of the queue's encrypted streams must share.
+    pub fn with_encryption_key(self, key: &[u8; 32]) -> Self {
+        Self {
+            stream: self.stream.with_encryption_key(key),
+            ..self
+        }
+    }
+
+    /// Returns the queue's name.
+    pub fn name(&self) -> &str {
+        self.stream.name()
+    }
+
+    /// Creates the queue. It delivers the records that are appended from now on.
+    ///
+    /// # Errors
+    /// As for [`Stream::create`], and `invalid` below cluster version 6. A release without queues creates a plain stream,
+    /// and this fails with [`Error::Corrupt`].
+    pub async fn create(&self, config: impl Into<QueueConfig>) -> Result<(), Error> {
+        let QueueConfig { prefix, max_attempts } = config.into();
+        let (token, queue) = (
+            request_token(self.stream.shared()),
+            grpc::Queue { prefix, max_attempts },
+        );
+        let info = self
+            .stream
+            .create_as(StreamConfig::default(), token, None, Some(queue))
+            .await?;
+        let why = "the server does not support queues and created a plain stream; delete it";
+        info.queue_prefix.map(drop).ok_or_else(|| Error::corrupt(why))
+    }
+
+    /// Creates the queue and returns `true`, or leaves an existing queue unchanged and returns `false`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the existing stream is not a queue with this prefix.
+    pub async fn create_if_missing(&self, config: impl Into<QueueConfig>) -> Result<bool, Error> {
+        let config = config.into();
+        let prefix = config.prefix.clone();
+        if was_missing(self.create(config).await)? {
+            return Ok(true);
+        }
+        let page = self
+            .basin
+            .streams_page(ListOptions::default().prefix(self.name()).page_size(1))
+            .await?;
+        if page
+            .items
+            .iter()
+            .any(|it| it.name == self.name() && it.queue_prefix.as_ref() == Some(&prefix))
+        {
+            return Ok(false);
+        }
+        Err(Error::invalid(format!(
+            "stream {:?} exists, but is not a queue with the prefix {prefix:?}",
+            self.name()
+        )))
+    }
+
+    /// Leases the stream that has waited longest, or returns `None` if no work comes in time.
+    ///
+    /// If the call is canceled or its response is lost, that stream may have to wait for the lease to expire.
+    ///
+    /// # Errors
+    /// `storage`, `bad_header` or `decryption_failed` if the leased stream cannot be read, which counts as its failure.
+    pub async fn claim(&self, options: ClaimOptions) -> Result<Option<Job>, Error> {
+        let wait = options.wait.unwrap_or(CLAIM_WAIT_DEFAULT).min(SERVER_WAIT_MAX);
+        let (basin, queue) = self.names();
+        let message = ClaimRequest {
+            basin,
+            queue,
+            wait_ms: Some(wait.as_millis() as u64),
+            lease_secs: options.lease.map(whole_secs),
+            count: options.count,
+        };
+        let call = |channel, request| async move {
+            rpc::queue(channel)
+                .claim(self.stream.with_metadata(request))
+                .await
+        };
+        let limit = self.stream.shared().request_timeout + wait;
+        let reply = self
+            .stream
+            .call_within(limit, Safety::Read, message, call)
+            .await?;
+        if reply.lease.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Job {
+            stream: reply.stream,
+            tag: reply.tag,
+            records: ReadBatch::decode(reply.batch)?.into_records(),
+            next: reply.next,
+            lease: reply.lease,
+            attempt: reply.attempt,
+            skipped: reply.skipped,
+            closed: reply.closed,
+        }))
+    }
+
+    /// Commits `next` as the stream's position, and ends the lease. That is usually [`Job::next`], but it can be anywhere
+    /// from the committed position to the stream's tail.
+    ///
+    /// # Errors
+    /// `lease_lost` if the lease has ended. If [`Error::may_have_happened`] is true, this call may have ended it.
+    pub async fn ack(&self, lease: &str, next: SeqNum) -> Result<(), Error> {
+        let (basin, queue) = self.names();
+        let message = AckRequest {
+            basin,
+            queue,
+            lease: lease.to_owned(),
+            next,
+        };
+        let call = |channel, request| async move { rpc::queue(channel).ack(request).await };
+        self.stream
+            .call(Safety::Idempotent, message, call)
+            .await
+            .map(drop)
+    }
+
+    /// Makes the lease last for `duration` from now.
+    ///
+    /// # Errors
+    /// `lease_lost` if the lease has ended.
+    pub async fn extend(&self, lease: &str, duration: Duration) -> Result<(), Error> {
+        let (basin, queue) = self.names();
+        let message = ExtendRequest {
+            basin,
+            queue,
+            lease: lease.to_owned(),
+            lease_secs: Some(whole_secs(duration)),
+        };
+        let call = |channel, request| async move { rpc::queue(channel).extend(request).await };
+        self.stream
+            .call(Safety::Idempotent, message, call)
+            .await
+            .map(drop)
+    }
+
+    /// Ends the lease with an error, of which the queue keeps 200 bytes. The stream is retried after a delay that doubles
+    /// from one second to five minutes, or parked after its last attempt.
+    ///
+    /// # Errors
+    /// As for [`ack`](Self::ack).
+    pub async fn fail(&self, lease: &str, error: &str) -> Result<(), Error> {
+        let (basin, queue) = self.names();
+        let error = error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned();
+        let message = FailRequest {
+            basin,
+            queue,
+            lease: lease.to_owned(),
+            error,
+        };
+        let call = |channel, request| async move { rpc::queue(channel).fail(request).await };
+        self.stream
+            .call(Safety::Idempotent, message, call)
+            .await
+            .map(drop)
+    }
+
+    fn names(&self) -> (String, String) {
+        (self.stream.basin().to_owned(), self.name().to_owned())
+    }
+}
+
+impl std::fmt::Debug for Queue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Queue")
+            .field("basin", &self.stream.basin())
+            .field("name", &self.name())
+            .finish_non_exhaustive()
+    }
+}
+
+fn whole_secs(duration: Duration) -> u32 {
+    duration.as_millis().div_ceil(1000).try_into().unwrap_or(u32::MAX)
+}

@@ -1,0 +1,231 @@
+//! A worker's loop: claim, run the handler while extending its lease, and report the result.
+
+use std::fmt::Display;
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, TryStreamExt};
+use millrace_api::error::ErrorCode;
+use millrace_api::limits::LEASE_DEFAULT;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::{ClaimOptions, Job, Queue};
+use crate::Error;
+
+/// The options of [`Queue::work`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkOptions {
+    concurrency: usize,
+    lease: Duration,
+    timeout: Duration,
+    count: Option<u32>,
+}
+
+impl Default for WorkOptions {
+    fn default() -> Self {
+        Self {
+            concurrency: 1,
+            lease: LEASE_DEFAULT,
+            timeout: Duration::from_secs(3600),
+            count: None,
+        }
+    }
+}
+
+impl WorkOptions {
+    /// Handles this many streams at once; 0 is treated as 1. Default: 1.
+    pub fn concurrency(mut self, streams: usize) -> Self {
+        self.concurrency = streams.max(1);
+        self
+    }
+
+    /// How long a stream waits for a worker that has died. The lease is extended while the handler runs. Default: 30
+    /// seconds.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
+        self
+    }
+
+    /// Cancels a handler after this long, and counts a failure. Default: one hour.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// The most records in a job. Default: 1,000.
+    pub fn count(mut self, count: u32) -> Self {
+        self.count = Some(count);
+        self
+    }
+}
+
+impl Queue {
+    /// Calls `handler` for every job, until the future is dropped.
+    ///
+    /// `Ok` acknowledges the job. An error or a panic [fails](Self::fail) it. The handler is canceled if its lease is lost
+    /// or it exceeds its timeout. All handlers and extensions run in the calling task, so use `spawn_blocking` for work
+    /// that blocks.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
+    /// # #[tokio::main] async fn main() { with_node(|client, basin| async move {
+    /// # use millrace_client::*;
+    /// let queue = basin.queue("jobs")?;
+    /// queue.create_if_missing("chats/").await?;
+    /// # basin.stream("chats/7")?.append(Batch::new(["a"])?).await?;
+    /// # let done = tokio::sync::Notify::new();
+    /// let working = queue.work(WorkOptions::default().concurrency(8), async |job| {
+    ///     println!("{} has {} new records", job.stream, job.records.len());
+    /// #   done.notify_one();
+    ///     Ok::<_, Error>(())
+    /// });
+    /// # let working = async { tokio::select! { ended = working => ended, () = done.notified() => Ok(()) } };
+    /// working.await?;
+    /// # drop((client, basin)); Ok(()) }).await }
+    /// ```
+    ///
+    /// # Errors
+    /// One that no retry can cure, such as a deleted queue or a revoked token. Others are logged and retried for ever.
+    pub async fn work<F, E>(&self, options: WorkOptions, handler: impl Fn(Job) -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        self.work_until(pending(), options, handler).await
+    }
+
+    /// Like [`work`](Self::work), but claims nothing more once `stop` is ready, and returns when its handlers have finished.
+    pub async fn work_until<F, E>(
+        &self,
+        stop: impl Future<Output = ()>,
+        options: WorkOptions,
+        handler: impl Fn(Job) -> F,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        let (stop, handler) = (stop.shared(), &handler);
+        let slots = (0..options.concurrency).map(|_| {
+            let mut stop = stop.clone();
+            async move {
+                loop {
+                    let job = tokio::select! {
+                        biased;
+                        () = &mut stop => return Ok::<_, Error>(()),
+                        job = self.next_job(options) => job?,
+                    };
+                    self.run(job, options, handler).await;
+                }
+            }
+        });
+        let mut slots: FuturesUnordered<_> = slots.collect();
+        while slots.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn next_job(&self, WorkOptions { lease, count, .. }: WorkOptions) -> Result<Job, Error> {
+        let options = ClaimOptions {
+            wait: None,
+            lease: Some(lease),
+            count,
+        };
+        let mut backoff = self.stream.shared().backoff();
+        loop {
+            match self.claim(options).await {
+                Ok(Some(job)) => return Ok(job),
+                Ok(None) => {
+                    backoff.reset();
+                    // A stopping node answers at once.
+                    sleep(self.stream.shared().policy.delay_min).await;
+                }
+                Err(error) if error.retryable() || is_about_one_stream(&error) => {
+                    tracing::warn!(queue = self.name(), %error, "failed to claim a stream; retrying");
+                    sleep(backoff.next(&error)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn run<F, E>(&self, job: Job, options: WorkOptions, handler: &impl Fn(Job) -> F)
+    where
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        let (stream, lease, next) = (job.stream.clone(), job.lease.clone(), job.next);
+        let handled = AssertUnwindSafe(async { handler(job).await.map_err(|error| format!("{error:#}")) });
+        let handled = timeout(options.timeout, handled.catch_unwind()).map(|ended| match ended {
+            Ok(Ok(result)) => result,
+            Ok(Err(panic)) => {
+                let text = panic
+                    .downcast_ref::<String>()
+                    .map(String::as_str)
+                    .or(panic.downcast_ref().copied());
+                Err(format!("the handler panicked: {}", text.unwrap_or_default()))
+            }
+            Err(_) => Err(format!("the handler timed out after {:?}", options.timeout)),
+        });
+        let result = tokio::select! {
+            biased;
+            result = handled => result,
+            error = self.keep_lease(&lease, options.lease) => {
+                return tracing::warn!(stream, %error, "lost the lease; canceled the handler");
+            }
+        };
+        let deadline = Instant::now() + options.lease;
+        let reported = match &result {
+            Ok(()) => self.retry_until(deadline, || self.ack(&lease, next)).await,
+            Err(error) => {
+                tracing::warn!(stream, error, "the handler failed");
+                self.retry_until(deadline, || self.fail(&lease, error)).await
+            }
+        };
+        if let Err(error) = reported {
+            tracing::warn!(stream, %error, "failed to report a job's result; it may be delivered again");
+        }
+    }
+
+    /// Returns when the lease is lost, or may have expired.
+    async fn keep_lease(&self, lease: &str, duration: Duration) -> Error {
+        let mut renewed = Instant::now();
+        loop {
+            sleep_until(renewed + duration / 3).await;
+            let extend = || async {
+                let sent = Instant::now();
+                self.extend(lease, duration).await.map(|()| sent)
+            };
+            match self.retry_until(renewed + duration, extend).await {
+                Ok(sent) => renewed = sent,
+                Err(error) => return error,
+            }
+        }
+    }
+
+    async fn retry_until<T, F>(&self, deadline: Instant, call: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (mut backoff, patience) = (self.stream.shared().backoff(), deadline - Instant::now());
+        let attempts = async {
+            loop {
+                match call().await {
+                    Err(error) if error.retryable() => sleep(backoff.next(&error)).await,
+                    done => return done,
+                }
+            }
+        };
+        timeout_at(deadline, attempts)
+            .await
+            .unwrap_or(Err(Error::Timeout(patience)))
+    }
+}
+
+/// The server has counted it as that stream's failure, and the next claim gets another.
+fn is_about_one_stream(error: &Error) -> bool {
+    [ErrorCode::BadHeader, ErrorCode::DecryptionFailed]
+        .iter()
+        .any(|code| error.code() == Some(code.as_str()))
+}

@@ -1,0 +1,135 @@
+//! Writers, and workers that crash, hang and fail.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use millrace_client::{Basin, Batch, ClaimOptions, Error, FencingToken, Queue, Stream, StreamConfig};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::{NAMES, POISON, PREFIX, Queues, RETRY_PAUSE};
+use crate::cluster::World;
+use crate::trace;
+
+const WRITERS: u64 = 3;
+const WORKERS: u64 = 3;
+const LEASE: Duration = Duration::from_secs(1);
+
+impl Queues {
+    /// The clients run until the result is dropped. `basins` is the basin through each node.
+    pub fn start(self: &Rc<Self>, basins: &[Basin], world: &World) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        for number in 0..WRITERS {
+            tasks.spawn_local(self.clone().write(number, basins.to_vec(), world.clone()));
+        }
+        for (queue, number) in (0..NAMES.len()).flat_map(|queue| (0..WORKERS).map(move |it| (queue, it))) {
+            let basin = basins[number as usize % basins.len()].clone();
+            tasks.spawn_local(self.clone().work(queue, number, basin, world.clone()));
+        }
+        tasks
+    }
+
+    /// Writer 0 keeps its streams. The others delete theirs early and reuse the names.
+    async fn write(self: Rc<Self>, writer: u64, basins: Vec<Basin>, world: World) {
+        let mut rng = SmallRng::seed_from_u64(self.seed ^ (writer + 1));
+        let names = [
+            format!("{PREFIX}{writer}-a"),
+            format!("{PREFIX}{writer}-b"),
+            POISON.to_owned(),
+        ];
+        let names = &names[..if writer == 0 { 3 } else { 2 }];
+        for count in 0.. {
+            sleep(Duration::from_millis(rng.random_range(0..250))).await;
+            if self.is_ending.get() || world.recovery.has_begun() {
+                return;
+            }
+            let (basin, name) = (basins.choose(&mut rng), names.choose(&mut rng));
+            let stream = basin.zip(name).map(|(basin, name)| basin.stream(name));
+            if let Some(Ok(stream)) = stream.filter(|_| self.exist.get()) {
+                // Any outcome is fine, because the check reads what the stream has.
+                let _ = self
+                    .change(&stream, format!("{writer}-{count}"), writer > 0, &mut rng)
+                    .await;
+            }
+        }
+    }
+
+    async fn change(
+        &self,
+        stream: &Stream,
+        body: String,
+        deletes: bool,
+        rng: &mut SmallRng,
+    ) -> Result<(), Error> {
+        // A forced recovery would report a stream as lost that is created while its survivor is behind.
+        let may_replace = !self.faults_are_over.get();
+        let append = || async { stream.append(Batch::new([body.clone()])?).await };
+        let appended = match append().await {
+            Err(error) if may_replace && error.code() == Some("stream_not_found") => {
+                stream.create(StreamConfig::default()).await?;
+                append().await?
+            }
+            appended => appended?,
+        };
+        match rng.random_range(0..16) {
+            0 => stream.fence(&FencingToken::default()).await.map(drop),
+            1 if deletes => stream.trim(appended.end.seq_num).await.map(drop),
+            2..8 if deletes && may_replace => stream.delete().await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn work(self: Rc<Self>, number: usize, worker: u64, basin: Basin, world: World) {
+        let mut rng = SmallRng::seed_from_u64(self.seed ^ (100 * (number as u64 + 1) + worker));
+        let queue = basin.queue(NAMES[number]).expect("a valid name");
+        loop {
+            if !self.exist.get() || self.turn(number, &queue, &mut rng, &world).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn turn(
+        &self,
+        number: usize,
+        queue: &Queue,
+        rng: &mut SmallRng,
+        world: &World,
+    ) -> Result<(), Error> {
+        let history = &self.histories[number];
+        // A recovery may undo what was committed.
+        let report = |checked: anyhow::Result<()>| {
+            if let Some(wrong) = checked.err().filter(|_| !world.recovery.has_begun()) {
+                world.findings.add(format!("queues: {}: {wrong}", queue.name()));
+            }
+        };
+        let (options, asked) = (ClaimOptions::default().lease(LEASE).wait(LEASE), trace::now());
+        let Some(job) = queue.claim(options.count(rng.random_range(1..8))).await? else {
+            sleep(Duration::from_millis(10)).await;
+            return Ok(());
+        };
+        report(history.borrow_mut().delivered(&job, asked, trace::now()));
+        let mut next = job.next;
+        match rng.random_range(0..if self.is_ending.get() { 1 } else { 24 }) {
+            _ if job.stream == POISON => return queue.fail(&job.lease, "always").await,
+            1 => return queue.fail(&job.lease, "once").await,
+            // It crashes.
+            2 => return Ok(()),
+            3 => sleep(3 * LEASE).await,
+            4 => {
+                sleep(LEASE / 2).await;
+                queue.extend(&job.lease, LEASE).await?;
+            }
+            5 | 6 => next = job.records.first().map_or(next, |it| it.seq_num + 1),
+            _ => sleep(Duration::from_millis(rng.random_range(0..50))).await,
+        }
+        let sent = trace::now();
+        history.borrow_mut().acking(&job, next, sent);
+        queue.ack(&job.lease, next).await?;
+        report(history.borrow_mut().acked(&job, next, sent, trace::now()));
+        Ok(())
+    }
+}

@@ -1,0 +1,283 @@
+//! Runs in which two queues cover some streams of the workload's basin.
+//!
+//! The [`clients`] write and work during the faults. At the end, and on each restored node, what the streams have is
+//! compared with the workers' [`history`].
+
+mod clients;
+mod history;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use millrace_api::config::StreamConfig;
+use millrace_api::id::StreamId;
+use millrace_api::json::WatchSpec;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_client::{Basin, Batch, ClaimOptions, Error, ReadOptions, SequencedRecord, StreamState};
+use millrace_metadata::command::{CreateMode, CreateStream, CreateWatch};
+use millrace_metadata::query::View;
+use millrace_metadata::record::queue::RowState;
+use millrace_metadata::record::tenant::Creator;
+use millrace_metadata::record::watch::Watch;
+use millrace_metadata::version::Feature;
+use millrace_raft::group::Meta;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use self::history::History;
+use crate::clients::BASIN;
+use crate::cluster::{SimNode, World};
+use crate::operator::{self, Errand};
+
+/// Mixed into the seed, so that these draws change no others.
+const SEED: u64 = 0x5155_4555_4553;
+/// An ordinary queue, and one without wake-ups, which learns of records only from flushes.
+const NAMES: [&str; 2] = ["queue-woken", "queue-flushed"];
+const PREFIX: &str = "queued/";
+/// Its handler always fails.
+const POISON: &str = "queued/poison";
+const MAX_ATTEMPTS: u32 = 3;
+/// From the last flush until everything is handled.
+const WITHIN: Duration = Duration::from_secs(45);
+/// From an acknowledgement until the records that came during its lease are delivered.
+const WOKEN_WITHIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// Whether an ordinary run has queues.
+pub fn draw(seed: u64) -> bool {
+    SmallRng::seed_from_u64(seed ^ SEED).random_ratio(1, 3)
+}
+
+#[derive(Default)]
+pub struct Queues {
+    seed: u64,
+    flush_interval: Duration,
+    histories: [RefCell<History>; 2],
+    create_at: Cell<Duration>,
+    exist: Cell<bool>,
+    /// The rows in the metadata that are not parked.
+    other_rows: Cell<usize>,
+    faults_are_over: Cell<bool>,
+    /// Writers stop, and workers do their best.
+    is_ending: Cell<bool>,
+}
+
+impl Queues {
+    pub fn new(seed: u64, flush_interval: Duration) -> Self {
+        Self {
+            seed: seed ^ !SEED,
+            flush_interval,
+            ..Self::default()
+        }
+    }
+
+    /// Creates the queues once the cluster version allows it.
+    pub fn step(
+        &self,
+        now: Duration,
+        faults_are_over: bool,
+        serving: &[(u64, Meta)],
+        nodes: &[SimNode],
+    ) -> anyhow::Result<()> {
+        self.faults_are_over.set(faults_are_over);
+        let Some((node, meta)) = serving.iter().max_by_key(|(_, meta)| meta.applied_index()) else {
+            return Ok(());
+        };
+        let rows = meta.state().at_once(|view| other_rows(&view))?;
+        self.exist.set(self.exist.get() || rows.is_some());
+        self.other_rows.set(rows.unwrap_or(0));
+        if self.exist.get() || now < self.create_at.get() || !meta.version()?.has(Feature::Queues) {
+            return Ok(());
+        }
+        self.create_at.set(now + RETRY_PAUSE);
+        let mut rng = SmallRng::seed_from_u64(self.seed);
+        for name in NAMES {
+            let command = CreateWatch {
+                create: CreateStream {
+                    basin: BasinName::new(BASIN)?,
+                    name: StreamName::new(name)?,
+                    id: StreamId::new(1, rng.random()),
+                    config: StreamConfig::default(),
+                    class_name: None,
+                    mode: CreateMode::CreateOnly { request_key: None },
+                    now_ms: 1,
+                },
+                watch: Watch {
+                    spec: WatchSpec::new(PREFIX),
+                    creator: Some(Creator::default()),
+                    outbox_only: name == NAMES[1],
+                    max_attempts: Some(MAX_ATTEMPTS),
+                    ..Watch::default()
+                },
+                most: None,
+            };
+            operator::send(*node, Errand::CreateWatch(Box::new(command)), nodes);
+        }
+        Ok(())
+    }
+
+    /// Waits until the `clients` have handled everything, and ends them.
+    pub async fn check(&self, basins: &[Basin], clients: JoinSet<()>, world: &World) -> anyhow::Result<()> {
+        self.is_ending.set(true);
+        if !self.exist.get() {
+            // An upgrade may never be finalized.
+            ensure!(world.releases.is_some(), "they were not created");
+            return Ok(());
+        }
+        // A takeover or a move restarts the flush interval.
+        let deadline = Instant::now() + WITHIN + 3 * self.flush_interval;
+        while let Err(wrong) = self.compare(&basins[0], world).await {
+            ensure!(Instant::now() < deadline, "{wrong:#}");
+            sleep(RETRY_PAUSE).await;
+        }
+        drop(clients);
+        // The claims that still wait may be granted.
+        sleep(Duration::from_secs(2)).await;
+        let mut woken = 0;
+        for basin in basins.iter().cycle().take(8) {
+            woken += u32::from(is_woken(basin).await.unwrap_or(false));
+        }
+        ensure!(
+            woken >= 4,
+            "only {woken} of 8 appends during a lease were delivered within {WOKEN_WITHIN:?}"
+        );
+        Ok(())
+    }
+
+    async fn compare(&self, basin: &Basin, world: &World) -> anyhow::Result<()> {
+        let mut handled = 0;
+        for (name, history) in NAMES.into_iter().zip(&self.histories) {
+            let queue = basin.queue(name)?;
+            for stream in queue.list(None, "").await?.streams {
+                let (key, state) = ((stream.name.clone(), stream.tag), stream.state);
+                let records = records(basin, &stream.name).await?;
+                if stream.name == POISON {
+                    ensure!(
+                        records.is_empty() || state == StreamState::Parked,
+                        "{name}: {key:?} is {state:?}"
+                    );
+                    continue;
+                }
+                if state == StreamState::Parked {
+                    queue.seek(&stream.name, None).await?;
+                }
+                let history = history.borrow();
+                for record in &records {
+                    let sent = history.sent(&key, record.seq_num);
+                    sent.with_context(|| {
+                        format!("{name}: record {} of {key:?} is not handled", record.seq_num)
+                    })?;
+                }
+                // After a loss, other records may have these sequence numbers.
+                if !world.recovery.has_lost_records() {
+                    history.check_order(&key, &records).context(name)?;
+                }
+                handled += records.len();
+            }
+        }
+        ensure!(
+            self.other_rows.get() == 0,
+            "{} rows are left",
+            self.other_rows.get()
+        );
+        world
+            .trace
+            .line(&format!("the queues are complete: {handled} records"));
+        Ok(())
+    }
+
+    /// A restored node must deliver new records, and those that no worker had acknowledged when the backup `ended`.
+    pub async fn check_restored(&self, basin: &Basin, meta: &Meta, ended: Duration) -> anyhow::Result<()> {
+        // The backup may be older than the queues.
+        if meta.state().at_once(|view| other_rows(&view))?.is_none() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + WITHIN + 3 * self.flush_interval;
+        for (name, history) in NAMES.into_iter().zip(&self.histories) {
+            let (queue, mut due) = (basin.queue(name)?, BTreeSet::new());
+            for stream in queue.list(None, "").await?.streams {
+                let key = (stream.name.clone(), stream.tag);
+                let new = basin.stream(&key.0)?.append(Batch::new(["restored"])?).await?;
+                for seq_num in records(basin, &key.0).await?.iter().map(|it| it.seq_num) {
+                    let sent = history.borrow().sent(&key, seq_num);
+                    if seq_num == new.start.seq_num || sent.is_none_or(|sent| sent > ended) {
+                        due.insert((key.0.clone(), seq_num));
+                    }
+                }
+                if stream.state == StreamState::Parked {
+                    queue.seek(&key.0, None).await?;
+                }
+            }
+            while let Some(first) = due.first() {
+                ensure!(
+                    Instant::now() < deadline,
+                    "{name}: {first:?} is not delivered after the restore"
+                );
+                if let Some(job) = queue.claim(ClaimOptions::default().wait(WOKEN_WITHIN)).await? {
+                    for record in &job.records {
+                        due.remove(&(job.stream.clone(), record.seq_num));
+                    }
+                    queue.ack(&job.lease, job.next).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The number of rows that are not parked. `None` unless both queues exist.
+fn other_rows(view: &View<'_>) -> anyhow::Result<Option<usize>> {
+    let (basin, mut count) = (view.basin(&BasinName::new(BASIN)?)?, 0);
+    for name in NAMES {
+        let found = basin
+            .as_ref()
+            .map(|it| Ok::<_, anyhow::Error>(view.stream(it.id, &StreamName::new(name)?)?));
+        let Some(queue) = found.transpose()?.flatten() else {
+            return Ok(None);
+        };
+        let rows = view.queue_rows(queue.id, None, usize::MAX)?;
+        count += rows
+            .iter()
+            .filter(|(_, row)| row.state != RowState::Parked)
+            .count();
+    }
+    Ok(Some(count))
+}
+
+/// The stream's records, without commands.
+async fn records(basin: &Basin, name: &str) -> Result<Vec<SequencedRecord>, Error> {
+    let (stream, mut records) = (basin.stream(name)?, Vec::<SequencedRecord>::new());
+    let (mut next, tail) = (0, stream.check_tail().await?.seq_num);
+    while next < tail {
+        let batch = stream.read(ReadOptions::from_seq_num(next).clamp()).await?;
+        next = batch.records().last().map_or(tail, |it| it.seq_num + 1);
+        records.extend(batch.into_records());
+    }
+    records.retain(|it| it.headers.is_empty());
+    Ok(records)
+}
+
+/// Whether an append during a lease is delivered at once, and not only after the next flush.
+async fn is_woken(basin: &Basin) -> Result<bool, Error> {
+    let (queue, stream) = (basin.queue(NAMES[0])?, basin.stream(format!("{PREFIX}last"))?);
+    stream
+        .create_if_missing(millrace_client::StreamConfig::default())
+        .await?;
+    stream.append(Batch::new(["first"])?).await?;
+    let Some(job) = queue.claim(ClaimOptions::default()).await? else {
+        return Ok(false);
+    };
+    stream.append(Batch::new(["second"])?).await?;
+    sleep(RETRY_PAUSE).await;
+    queue.ack(&job.lease, job.next).await?;
+    let acked = Instant::now();
+    let Some(job) = queue.claim(ClaimOptions::default()).await? else {
+        return Ok(false);
+    };
+    let is_prompt = acked.elapsed() < WOKEN_WITHIN;
+    queue.ack(&job.lease, job.next).await.map(|()| is_prompt)
+}

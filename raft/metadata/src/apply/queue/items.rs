@@ -1,0 +1,268 @@
+//! The items of [`ChangeQueues`]: wake-ups, leases and seeks.
+
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::StreamId;
+use millrace_api::json::Lease;
+use millrace_api::limits::QUEUE_ERROR_LEN_MAX;
+use millrace_api::position::SeqNum;
+
+use super::editor::{Editor, Queue};
+use crate::apply::Outcome;
+use crate::command::{ChangeQueues, QUEUE_ITEMS_MAX, QueueChange, QueueOutcome, Response};
+use crate::error::StoreError;
+use crate::query::View;
+use crate::record::queue::{QueueRow, RowState, TIMER_AHEAD_MAX_MS};
+use crate::refused::Refused;
+use crate::state::table::{QueueTickets, ReadTable, Streams, Table};
+use crate::state::txn::Txn;
+
+/// Leases and delays that one claim ends. More than one, so that they cannot pile up while claims come.
+const DUE_PER_CLAIM: usize = 4;
+const PURGED_PER_ITEM: usize = 256;
+const DELAY_MIN_MS: u64 = 1000;
+const DELAY_MAX_MS: u64 = 300_000;
+const EXPIRED: &str = "the lease expired";
+
+pub fn change(txn: &mut Txn<'_>, c: &ChangeQueues) -> Outcome<Response> {
+    if c.items.len() > QUEUE_ITEMS_MAX {
+        let why = format!("{} items; at most {QUEUE_ITEMS_MAX}", c.items.len());
+        return Err(Refused::Invalid(why).into());
+    }
+    let (mut editor, mut outcomes) = (Editor::default(), Vec::with_capacity(c.items.len()));
+    for item in &c.items {
+        outcomes.push(match editor.open(txn, item.queue)? {
+            Some(queue) => Step {
+                txn: &mut *txn,
+                queue,
+                now_ms: c.now_ms,
+            }
+            .apply(&item.change)?,
+            None => QueueOutcome::QueueGone,
+        });
+    }
+    editor.save(txn)?;
+    Ok(Response::QueuesChanged(outcomes))
+}
+
+struct Step<'s, 'a> {
+    txn: &'s mut Txn<'a>,
+    queue: &'s mut Queue,
+    now_ms: u64,
+}
+
+type Applied = Result<QueueOutcome, StoreError>;
+
+impl Step<'_, '_> {
+    fn apply(&mut self, change: &QueueChange) -> Applied {
+        let is_deleted = self.queue.record.deletion.is_some();
+        match change {
+            QueueChange::Purge if is_deleted => self.purge(),
+            _ if is_deleted => Ok(QueueOutcome::QueueGone),
+            QueueChange::Purge => Ok(QueueOutcome::NoWork),
+            QueueChange::Wake { stream, tail } => self.wake(*stream, *tail),
+            QueueChange::Claim { nonce, lease_ms } => self.claim(*nonce, *lease_ms),
+            QueueChange::Seek { stream, next } => self.seek(*stream, *next),
+            QueueChange::Ack { lease, next } => self.ack(*lease, *next),
+            QueueChange::Extend { lease, lease_ms } => self.with_lease(*lease, |step, row| {
+                let state = step.leased(lease.nonce, *lease_ms);
+                Some(QueueRow { state, ..row })
+            }),
+            QueueChange::Fail { lease, error } => self.with_lease(*lease, |step, row| {
+                let delay_ms = (DELAY_MIN_MS << row.attempts.min(16)).min(DELAY_MAX_MS);
+                let until_ms = step.now_ms.saturating_add(delay_ms);
+                Some(step.failed(row, error, RowState::Delayed { until_ms }))
+            }),
+            QueueChange::Release { lease } => self.with_lease(*lease, |step, row| {
+                let state = step.queue.ready();
+                Some(QueueRow { state, ..row })
+            }),
+        }
+    }
+
+    /// `None` unless the queue delivers the stream.
+    fn flushed_tail(&self, stream: StreamId) -> Result<Option<SeqNum>, StoreError> {
+        let record = self.txn.row::<Streams>(&stream)?;
+        Ok(record
+            .filter(|it| self.queue.record.delivers(it))
+            .map(|it| it.tail.seq_num))
+    }
+
+    fn wake(&mut self, stream: StreamId, tail: SeqNum) -> Applied {
+        let (old, next) = match self.queue.row(self.txn, stream)? {
+            Some(row) if row.state == RowState::Ahead => (Some(row.state), Some(row.next)),
+            Some(_) => return Ok(QueueOutcome::Done),
+            None => (None, self.flushed_tail(stream)?),
+        };
+        let Some(next) = next else {
+            return Ok(QueueOutcome::StreamGone);
+        };
+        if next < tail {
+            let row = QueueRow::at(next, self.queue.ready());
+            self.queue.put(self.txn, stream, old, Some(row));
+        }
+        Ok(QueueOutcome::Done)
+    }
+
+    fn claim(&mut self, nonce: u64, lease_ms: u64) -> Applied {
+        for stream in self.due()? {
+            let mut row = self.indexed_row(stream)?;
+            let (old, ready) = (row.state, self.queue.ready());
+            if matches!(old, RowState::Leased { .. }) {
+                self.queue.expired_leases += 1;
+                row = self.failed(row, EXPIRED, ready);
+            } else {
+                row.state = ready;
+            }
+            self.queue.put(self.txn, stream, Some(old), Some(row));
+        }
+        let Some(stream) = self.take_ticket()? else {
+            return Ok(QueueOutcome::NoWork);
+        };
+        let mut row = self.indexed_row(stream)?;
+        let old = std::mem::replace(&mut row.state, self.leased(nonce, lease_ms));
+        let QueueRow { next, attempts, .. } = row;
+        self.queue.put(self.txn, stream, Some(old), Some(row));
+        Ok(QueueOutcome::Granted {
+            stream,
+            next,
+            attempts,
+        })
+    }
+
+    /// A few streams whose timers are due. The caller removes those timers.
+    fn due(&mut self) -> Result<Vec<StreamId>, StoreError> {
+        let (view, id, state) = (View::new(&*self.txn), self.queue.record.id, &mut self.queue.state);
+        if !state.has_timers() {
+            return Ok(Vec::new());
+        }
+        let end_ms = self.now_ms.saturating_add(1);
+        let mut due = view.queue_timers(id, state.earliest_ms..end_ms, DUE_PER_CLAIM)?;
+        state.earliest_ms = due
+            .get(DUE_PER_CLAIM - 1)
+            .map_or(end_ms.max(state.earliest_ms), |it| it.0);
+        let far_ms = end_ms.saturating_add(TIMER_AHEAD_MAX_MS);
+        let far = view.queue_timers(id, far_ms..state.latest_ms.saturating_add(1), DUE_PER_CLAIM)?;
+        if far.len() < DUE_PER_CLAIM {
+            state.latest_ms = state.latest_ms.min(far_ms - 1);
+        }
+        due.extend(far);
+        Ok(due.into_iter().map(|(_, stream)| stream).collect())
+    }
+
+    /// The stream that has been ready longest. The caller removes its ticket.
+    fn take_ticket(&mut self) -> Result<Option<StreamId>, StoreError> {
+        let (id, state) = (self.queue.record.id, &mut self.queue.state);
+        if state.counts.ready == 0 {
+            return Ok(None);
+        }
+        // Tickets have few gaps, and a scan costs several times as much.
+        let (first, end) = ((id, state.first_ticket), (id, state.next_ticket));
+        let found = match self.txn.row::<QueueTickets>(&first)? {
+            Some(stream) => Some((first, stream)),
+            None => {
+                let [from, end] = [first, end].map(|key| QueueTickets::key(&key));
+                self.txn.rows_between::<QueueTickets>(&from, Some(&end), 1)?.pop()
+            }
+        };
+        let ((_, ticket), stream) = found.ok_or_else(|| corrupt(id))?;
+        state.first_ticket = ticket + 1;
+        Ok(Some(stream))
+    }
+
+    fn indexed_row(&self, stream: StreamId) -> Result<QueueRow, StoreError> {
+        self.queue
+            .row(self.txn, stream)?
+            .ok_or_else(|| corrupt(self.queue.record.id))
+    }
+
+    fn leased(&self, nonce: u64, lease_ms: u64) -> RowState {
+        let until_ms = self.now_ms.saturating_add(lease_ms);
+        RowState::Leased { nonce, until_ms }
+    }
+
+    /// Counts a failure. The row gets the state `retry`, unless this was its last attempt.
+    fn failed(&self, row: QueueRow, error: &str, retry: RowState) -> QueueRow {
+        let attempts = row.attempts.saturating_add(1);
+        let max_attempts = self.queue.record.watch.as_ref().and_then(|it| it.max_attempts);
+        QueueRow {
+            next: row.next,
+            attempts,
+            error: error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned(),
+            state: if Some(attempts) < max_attempts {
+                retry
+            } else {
+                RowState::Parked
+            },
+        }
+    }
+
+    fn with_lease(
+        &mut self,
+        lease: Lease,
+        edit: impl FnOnce(&mut Self, QueueRow) -> Option<QueueRow>,
+    ) -> Applied {
+        let row = self.queue.row(self.txn, lease.stream)?;
+        let Some(row) =
+            row.filter(|it| it.state.is_leased_with(lease.nonce) || planted(Bug::QueueStaleLease))
+        else {
+            return Ok(QueueOutcome::LeaseLost);
+        };
+        let (old, new) = (row.state, edit(self, row));
+        self.queue.put(self.txn, lease.stream, Some(old), new);
+        Ok(QueueOutcome::Done)
+    }
+
+    fn ack(&mut self, lease: Lease, next: SeqNum) -> Applied {
+        let Some(flushed) = self.flushed_tail(lease.stream)? else {
+            return Ok(QueueOutcome::LeaseLost);
+        };
+        self.with_lease(lease, |step, row| {
+            let settled = step.queue.settled(next.max(row.next), flushed)?;
+            let state = settled.state;
+            Some(if next > row.next {
+                settled
+            } else {
+                QueueRow { state, ..row }
+            })
+        })
+    }
+
+    fn seek(&mut self, stream: StreamId, next: Option<SeqNum>) -> Applied {
+        let Some(flushed) = self.flushed_tail(stream)? else {
+            return Ok(QueueOutcome::StreamGone);
+        };
+        let row = self.queue.row(self.txn, stream)?;
+        let (old, position) = (row.as_ref().map(|it| it.state), row.map_or(flushed, |it| it.next));
+        if matches!(old, Some(RowState::Leased { until_ms, .. }) if until_ms > self.now_ms) {
+            return Ok(QueueOutcome::Leased);
+        }
+        // The old row shows that unflushed records exist, for which no further wake-up may come.
+        let known_tail = position + u64::from(old.is_some_and(|it| it != RowState::Ahead));
+        let next = next.unwrap_or(position);
+        let new = if next < known_tail {
+            Some(QueueRow::at(next, self.queue.ready()))
+        } else {
+            self.queue.settled(next, flushed)
+        };
+        self.queue.put(self.txn, stream, old, new);
+        Ok(QueueOutcome::Done)
+    }
+
+    fn purge(&mut self) -> Applied {
+        let (id, after) = (self.queue.record.id, self.queue.state.purged_through);
+        let rows = View::new(&*self.txn).queue_rows(id, after, PURGED_PER_ITEM)?;
+        self.queue.is_purged = rows.len() < PURGED_PER_ITEM;
+        for (stream, row) in rows {
+            self.queue.put(self.txn, stream, Some(row.state), None);
+            self.queue.state.purged_through = Some(stream);
+        }
+        Ok(QueueOutcome::Done)
+    }
+}
+
+fn corrupt(queue: StreamId) -> StoreError {
+    StoreError::corrupt(
+        "queues",
+        format_args!("the rows and indexes of queue {queue} disagree"),
+    )
+}

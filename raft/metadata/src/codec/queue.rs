@@ -1,0 +1,68 @@
+//! The rows, items and outcomes of queues.
+
+use millrace_api::id::StreamId;
+use millrace_api::json::{Lease, QueueCounts};
+
+use super::{DecodeError, Proto, from_proto};
+use crate::command::{QueueChange, QueueItem, QueueOutcome};
+use crate::pb::{self, queue_item, queue_outcome, queue_row};
+use crate::record::queue::{QueueRow, QueueState, QueueTotals, RowState};
+
+messages! {
+    Lease = pb::QueueLease { stream, nonce };
+    QueueCounts = pb::QueueCounts { ready, leased, delayed, parked };
+    QueueItem = pb::QueueItem { queue, change };
+    QueueRow = pb::QueueRow { next, attempts, error, state };
+    QueueState = pb::QueueState { counts, first_ticket, next_ticket, earliest_ms, latest_ms, purged_through };
+    QueueTotals = pb::QueueTotals { counts, expired_leases };
+}
+
+tuples! {
+    QueueOutcome = pb::QueueOutcome { kind };
+    StreamId = pb::QueueTicket { stream };
+    Vec<QueueOutcome> = pb::response::QueuesChanged { outcomes };
+    () = pb::QueueTimer {};
+}
+
+oneof! {
+    RowState = queue_row::State {
+        Ready { ticket } = Ready(queue_row::Ready),
+        Leased { nonce, until_ms } = Leased(queue_row::Leased),
+        Delayed { until_ms } = Delayed(queue_row::Delayed),
+        Parked {} = Parked(queue_row::Parked),
+        Ahead {} = Ahead(queue_row::Ahead),
+    }
+}
+
+oneof! {
+    QueueChange = queue_item::Change {
+        Wake { stream, tail } = Wake(queue_item::Wake),
+        Claim { nonce, lease_ms } = Claim(queue_item::Claim),
+        Ack { lease, next } = Ack(queue_item::Ack),
+        Extend { lease, lease_ms } = Extend(queue_item::Extend),
+        Fail { lease, error } = Fail(queue_item::Fail),
+        Release { lease } = Release(queue_item::Release),
+        Seek { stream, next } = Seek(queue_item::Seek),
+        Purge {} = Purge(queue_item::Purge),
+    }
+}
+
+oneof! {
+    QueueOutcome = queue_outcome::Kind {
+        Done {} = Done(queue_outcome::Plain),
+        Granted { stream, next, attempts } = Granted(queue_outcome::Granted),
+        NoWork {} = NoWork(queue_outcome::Plain),
+        LeaseLost {} = LeaseLost(queue_outcome::Plain),
+        Leased {} = Leased(queue_outcome::Plain),
+        StreamGone {} = StreamGone(queue_outcome::Plain),
+        QueueGone {} = QueueGone(queue_outcome::Plain),
+    }
+}
+
+required! {
+    Lease = pb::QueueLease, "lease";
+    QueueChange = queue_item::Change, "change";
+    QueueCounts = pb::QueueCounts, "counts";
+    QueueOutcome = queue_outcome::Kind, "outcome";
+    RowState = queue_row::State, "state";
+}

@@ -1,0 +1,98 @@
+//! The command of queues.
+
+use millrace_api::id::StreamId;
+use millrace_api::json::Lease;
+use millrace_api::position::SeqNum;
+
+/// Most items of one [`ChangeQueues`].
+pub const QUEUE_ITEMS_MAX: usize = 256;
+
+/// Applies each item on its own, in order. **Not idempotent:** a repeated claim leases another stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeQueues {
+    pub items: Vec<QueueItem>,
+    pub now_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueItem {
+    pub queue: StreamId,
+    pub change: QueueChange,
+}
+
+/// The proposer makes sure that no `next` is beyond its stream's durable tail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum QueueChange {
+    /// Makes an idle stream ready if its position is below this acknowledged tail.
+    Wake {
+        stream: StreamId,
+        tail: SeqNum,
+    },
+    /// Ends a few leases and delays that are due, and leases the stream that has been ready longest.
+    Claim {
+        nonce: u64,
+        lease_ms: u64,
+    },
+    /// Ends the lease. The position never moves back.
+    Ack {
+        lease: Lease,
+        next: SeqNum,
+    },
+    Extend {
+        lease: Lease,
+        lease_ms: u64,
+    },
+    Fail {
+        lease: Lease,
+        error: String,
+    },
+    /// Ends the lease without counting an attempt.
+    Release {
+        lease: Lease,
+    },
+    /// Clears the attempts of a stream that is not leased. `None` keeps its position.
+    Seek {
+        stream: StreamId,
+        next: Option<SeqNum>,
+    },
+    /// Removes some rows of a deleted queue, and after the last one its state.
+    Purge,
+}
+
+/// The result of one item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueueOutcome {
+    Done,
+    Granted {
+        stream: StreamId,
+        next: SeqNum,
+        attempts: u32,
+    },
+    NoWork,
+    LeaseLost,
+    /// A seek found a lease that has not expired.
+    Leased,
+    /// The queue does not deliver this stream.
+    StreamGone,
+    QueueGone,
+}
+
+impl QueueChange {
+    pub const KINDS: [&str; 8] = [
+        "wake", "claim", "ack", "extend", "fail", "release", "seek", "purge",
+    ];
+
+    /// Its index in [`Self::KINDS`].
+    pub fn kind(&self) -> usize {
+        match self {
+            Self::Wake { .. } => 0,
+            Self::Claim { .. } => 1,
+            Self::Ack { .. } => 2,
+            Self::Extend { .. } => 3,
+            Self::Fail { .. } => 4,
+            Self::Release { .. } => 5,
+            Self::Seek { .. } => 6,
+            Self::Purge => 7,
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! `millrace.v1.QueueService`. It is served by hand like [`super::stream`], because a claim carries records.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::response::Response;
+use axum::routing::any;
+use bytes::BytesMut;
+use millrace_api::grpc::*;
+use millrace_api::json::{self, InvalidLease, Lease};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::framing::put_head;
+use millrace_server_base::rpc::incoming::Incoming;
+use millrace_server_base::rpc::reply::{self, Refusal};
+use millrace_server_service::operations::Rendering;
+use millrace_server_service::queues::{ClaimOptions, Job};
+use prost::Message;
+use tonic::Status;
+
+use super::stream::small;
+use super::{SEEK_LEN_MAX, gate, names};
+
+type Reply = Result<Response, Refusal>;
+
+pub(super) fn router() -> Router {
+    let path = |rpc| format!("/millrace.v1.QueueService/{rpc}");
+    Router::new()
+        .route(&path("Claim"), any(claim))
+        .route(&path("Ack"), any(ack))
+        .route(&path("Extend"), any(extend))
+        .route(&path("Fail"), any(fail))
+        .route(&path("Seek"), any(seek))
+        .route(&path("ListQueued"), any(list))
+}
+
+async fn claim(mut request: Request) -> Reply {
+    let mut access = gate::access(request.extensions_mut())?;
+    access.read_key(request.headers())?;
+    let request: ClaimRequest = small(request).await?;
+    let (basin, queue) = (names::basin(&request.basin)?, names::stream(&request.queue)?);
+    let options = ClaimOptions {
+        wait: request.wait_ms.map(Duration::from_millis),
+        lease_secs: request.lease_secs,
+        count: request.count,
+        rendering: Rendering::Protobuf,
+    };
+    let Some(Job {
+        claimed,
+        parts,
+        mut memory,
+    }) = access.claim(&basin, &queue, options).await?
+    else {
+        return Ok(reply::message(&ClaimResponse::default()));
+    };
+    let fields = ClaimResponse {
+        stream: claimed.stream.to_string(),
+        tag: claimed.tag,
+        next: claimed.next,
+        lease: claimed.lease.to_string(),
+        attempt: claimed.attempt,
+        skipped: claimed.skipped,
+        closed: claimed.closed,
+        ..ClaimResponse::default()
+    };
+    // Both messages have their batch in field 1, so the records follow the other fields without a copy.
+    let (batch, mut head) = (ReadResponse::new(parts, None), BytesMut::new());
+    put_head(fields.encoded_len() + batch.encoded_len(), &mut head);
+    head.extend_from_slice(&fields.encode_to_vec());
+    let mut chunks = batch.into_parts(head);
+    memory.until_sent(&mut chunks);
+    Ok(reply::chunks(chunks))
+}
+
+async fn ack(mut request: Request) -> Reply {
+    let access = gate::access(request.extensions_mut())?;
+    let AckRequest {
+        basin,
+        queue,
+        lease,
+        next,
+    } = small(request).await?;
+    let request = json::AckRequest {
+        lease: parse_lease(&lease)?,
+        next,
+    };
+    access
+        .ack(&names::basin(&basin)?, &names::stream(&queue)?, request)
+        .await?;
+    Ok(reply::message(&AckResponse {}))
+}
+
+async fn extend(mut request: Request) -> Reply {
+    let access = gate::access(request.extensions_mut())?;
+    let ExtendRequest {
+        basin,
+        queue,
+        lease,
+        lease_secs,
+    } = small(request).await?;
+    let request = json::ExtendRequest {
+        lease: parse_lease(&lease)?,
+        lease_secs,
+    };
+    access
+        .extend(&names::basin(&basin)?, &names::stream(&queue)?, request)
+        .await?;
+    Ok(reply::message(&ExtendResponse {}))
+}
+
+async fn fail(mut request: Request) -> Reply {
+    let access = gate::access(request.extensions_mut())?;
+    let FailRequest {
+        basin,
+        queue,
+        lease,
+        error,
+    } = small(request).await?;
+    let request = json::FailRequest {
+        lease: parse_lease(&lease)?,
+        error: Some(error),
+    };
+    access
+        .fail(&names::basin(&basin)?, &names::stream(&queue)?, request)
+        .await?;
+    Ok(reply::message(&FailResponse {}))
+}
+
+async fn seek(mut request: Request) -> Reply {
+    let access = gate::access(request.extensions_mut())?;
+    let SeekRequest {
+        basin,
+        queue,
+        streams,
+    } = Incoming::new(request, SEEK_LEN_MAX)?.only().await?;
+    let targets = streams.into_iter().map(|it| {
+        Ok(json::SeekTarget {
+            stream: names::stream(&it.stream)?,
+            next: it.next,
+        })
+    });
+    let targets = targets.collect::<Result<_, Status>>()?;
+    let response = access
+        .seek(&names::basin(&basin)?, &names::stream(&queue)?, targets)
+        .await?;
+    let refused = response.refused.into_iter().map(|it| RefusedSeek {
+        stream: it.stream.to_string(),
+        reason: it.reason.as_str().to_owned(),
+    });
+    Ok(reply::message(&SeekResponse {
+        refused: refused.collect(),
+    }))
+}
+
+async fn list(mut request: Request) -> Reply {
+    let access = gate::access(request.extensions_mut())?;
+    let request: ListQueuedRequest = small(request).await?;
+    let (basin, queue) = (names::basin(&request.basin)?, names::stream(&request.queue)?);
+    let list = names::list(request.prefix, request.start_after, request.limit);
+    list.check_streams().map_err(names::refused)?;
+    let status = request.state.map(|it| it.parse()).transpose();
+    let status = status.map_err(|why| ServiceError::invalid(format!("state: {why}")))?;
+    let page = access.list_queued(&basin, &queue, list, status).await?;
+    let streams = page.streams.into_iter().map(|it| QueuedStream {
+        stream: it.stream.to_string(),
+        tag: it.tag,
+        next: it.next,
+        tail: it.tail,
+        state: it.state.as_str().to_owned(),
+        attempts: it.attempts,
+        error: it.error,
+    });
+    Ok(reply::message(&ListQueuedResponse {
+        ready: page.counts.ready,
+        leased: page.counts.leased,
+        delayed: page.counts.delayed,
+        parked: page.counts.parked,
+        streams: streams.collect(),
+        next_start_after: page.next_start_after,
+    }))
+}
+
+fn parse_lease(text: &str) -> Result<Lease, ServiceError> {
+    text.parse()
+        .map_err(|error: InvalidLease| ServiceError::invalid(error.to_string()))
+}

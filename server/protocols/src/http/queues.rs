@@ -1,0 +1,82 @@
+//! The requests below a queue's path.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use millrace_api::json::{self, ClaimRequest, SeekRequest};
+use millrace_server_service::operations::Rendering;
+use millrace_server_service::queues::{ClaimOptions, Job};
+
+use super::basin::Basin;
+use super::stream_path::StreamPath;
+use super::{Call, headers};
+use crate::web::body::{optional_json, required_json};
+use crate::web::failure::Failure;
+use crate::web::{media, reply};
+
+pub(super) async fn claim(
+    mut call: Call,
+    Basin(basin): Basin,
+    StreamPath(queue): StreamPath,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    let budget = call.authorize(Some(&basin), Some(&queue))?;
+    call.access.read_key(&headers)?;
+    let format = headers::format(&headers)?;
+    let request: ClaimRequest = optional_json(&budget, &headers, body).await?.unwrap_or_default();
+    let options = ClaimOptions {
+        wait: request.wait.map(|secs| Duration::from_secs(secs.into())),
+        lease_secs: request.lease_secs,
+        count: request.count,
+        rendering: Rendering::Json,
+    };
+    let Some(Job {
+        claimed,
+        parts,
+        mut memory,
+    }) = call.access.claim(&basin, &queue, options).await?
+    else {
+        return Ok(reply::empty(StatusCode::NO_CONTENT));
+    };
+    let mut body = Vec::new();
+    json::write_claimed(&mut body, &claimed, parts.iter().map(|part| &part[..]), format)?;
+    body.shrink_to_fit();
+    let mut chunks = vec![body.into()];
+    let held = memory.until_sent(&mut chunks);
+    Ok(reply::holding(held, reply::parts(media::JSON, chunks)))
+}
+
+macro_rules! with_lease {
+    ($($name:ident),*) => {$(
+        pub(super) async fn $name(
+            call: Call,
+            Basin(basin): Basin,
+            StreamPath(queue): StreamPath,
+            headers: HeaderMap,
+            body: Body,
+        ) -> Result<Response, Failure> {
+            let budget = call.authorize(Some(&basin), Some(&queue))?;
+            let request = required_json(&budget, &headers, body).await?;
+            call.access.$name(&basin, &queue, request).await?;
+            Ok(reply::empty(StatusCode::NO_CONTENT))
+        }
+    )*};
+}
+
+with_lease!(ack, extend, fail);
+
+pub(super) async fn seek(
+    call: Call,
+    Basin(basin): Basin,
+    StreamPath(queue): StreamPath,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    let budget = call.authorize(Some(&basin), Some(&queue))?;
+    let SeekRequest { streams } = required_json(&budget, &headers, body).await?;
+    let response = call.access.seek(&basin, &queue, streams).await?;
+    Ok(reply::json(StatusCode::OK, &response))
+}

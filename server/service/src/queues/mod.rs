@@ -1,0 +1,270 @@
+//! Queues: workers claim streams, and acknowledge their records in order.
+//!
+//! Positions and leases are in the metadata, so any node serves any request. All changes go through the node's
+//! [`Dispatcher`]. [`Watches`](crate::watches::Watches) creates queues.
+
+mod claim;
+mod dispatcher;
+mod lane;
+mod list;
+mod rotation;
+mod seek;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millrace_api::bug::{Bug, planted};
+use millrace_api::error::ErrorCode;
+use millrace_api::json::Lease;
+use millrace_api::limits::{LEASE_DEFAULT, LEASE_MAX, QUEUE_ERROR_LEN_MAX};
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::position::SeqNum;
+use millrace_metadata::command::{QueueChange, QueueOutcome};
+use millrace_metadata::query::StreamRecord;
+use millrace_metadata::record::queue::QueueRow;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::Limited;
+use millrace_server_base::metrics::Registry;
+use tokio::time::sleep;
+
+pub use self::claim::{ClaimOptions, Job};
+pub use self::dispatcher::Dispatcher;
+use crate::context::RequestContext;
+use crate::metadata::read_error;
+use crate::operations::{Frontend, Lookup, stream_not_found};
+use crate::queue_inbox::{Answer, Grant};
+
+/// How long a change waits for its outcome. It covers an election.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// One request's operations on a live queue. Names are whole, except in responses.
+pub struct Queue<'a> {
+    frontend: &'a Arc<Frontend>,
+    ctx: &'a RequestContext,
+    basin: &'a BasinName,
+    record: Arc<StreamRecord>,
+}
+
+impl<'a> Queue<'a> {
+    /// `None` if the stream is not a queue. Fails if it does not exist.
+    pub async fn find(
+        frontend: &'a Arc<Frontend>,
+        ctx: &'a RequestContext,
+        basin: &'a BasinName,
+        name: &StreamName,
+    ) -> Result<Option<Self>, ServiceError> {
+        frontend.admit()?;
+        let is_live = |record: &Arc<StreamRecord>| record.deletion.is_none();
+        let mut found = frontend
+            .look_up(basin, name)
+            .ok()
+            .flatten()
+            .filter(|it| is_live(it) && it.is_queue());
+        if found.is_none() {
+            frontend.metadata.linearize().await?;
+            found = frontend.look_up(basin, name)?.filter(is_live);
+        }
+        let record = found.ok_or_else(|| stream_not_found(name))?;
+        Ok(record.is_queue().then_some(Self {
+            frontend,
+            ctx,
+            basin,
+            record,
+        }))
+    }
+
+    pub fn prefix(&self) -> &str {
+        self.record.watch.as_ref().map_or("", |it| &it.spec.prefix)
+    }
+
+    /// On `Ok`, the position is durable and the lease has ended.
+    pub async fn ack(&self, lease: Lease, next: SeqNum) -> Result<(), ServiceError> {
+        let position = self.leased_row(lease).await?.next;
+        if next < position {
+            let why = format!(
+                "`next` must be at least the committed position {position} (got {next}); to go back, use seek"
+            );
+            return Err(ServiceError::invalid(why));
+        }
+        let stream = self
+            .frontend
+            .metadata
+            .stream(lease.stream)?
+            .ok_or_else(lease_lost)?;
+        let tail = self.tail_up_to(&stream, next).await?.ok_or_else(lease_lost)?;
+        if tail < next {
+            return Err(ServiceError::invalid(format!(
+                "`next` must be at most the stream's tail {tail} (got {next})"
+            )));
+        }
+        self.with_lease(QueueChange::Ack { lease, next }).await
+    }
+
+    pub async fn extend(&self, lease: Lease, lease_secs: Option<u32>) -> Result<(), ServiceError> {
+        let lease_ms = lease_ms(lease_secs)?;
+        self.take_batches(1)?;
+        self.leased_row(lease).await?;
+        self.with_lease(QueueChange::Extend { lease, lease_ms }).await
+    }
+
+    pub async fn fail(&self, lease: Lease, error: &str) -> Result<(), ServiceError> {
+        self.leased_row(lease).await?;
+        self.with_lease(failure(lease, error)).await
+    }
+
+    /// Refuses a lease that has ended, so that it costs no entry.
+    async fn leased_row(&self, lease: Lease) -> Result<QueueRow, ServiceError> {
+        let read = || {
+            let row = self.frontend.meta.state().queue_row(self.record.id, lease.stream);
+            let row = row.map_err(|error| read_error(&error.into()))?;
+            Ok::<_, ServiceError>(
+                row.filter(|it| it.state.is_leased_with(lease.nonce) || planted(Bug::QueueStaleLease)),
+            )
+        };
+        if let Some(row) = read()? {
+            return Ok(row);
+        }
+        self.frontend.metadata.linearize().await?;
+        read()?.ok_or_else(lease_lost)
+    }
+
+    /// The stream's tail, or any known tail that reaches `wanted`. `None` if the stream is deleted.
+    async fn tail_up_to(
+        &self,
+        stream: &StreamRecord,
+        wanted: SeqNum,
+    ) -> Result<Option<SeqNum>, ServiceError> {
+        if wanted <= stream.tail.seq_num {
+            return Ok(Some(stream.tail.seq_num));
+        }
+        match self.frontend.view(Lookup::of(self.ctx, self.basin, stream)).await {
+            Err(error) if is_deleted(&error) => Ok(None),
+            found => found.map(|(_, view)| Some(view.tail.seq_num)),
+        }
+    }
+
+    fn limited(&self, stream: &StreamName) -> Option<Limited> {
+        self.frontend
+            .limits
+            .on(self.ctx.caller.lineage(), self.basin, stream)
+    }
+
+    fn take_batches(&self, count: usize) -> Result<(), ServiceError> {
+        self.limited(&self.record.name)
+            .map_or(Ok(()), |it| it.take_batches(count))
+    }
+
+    async fn with_lease(&self, change: QueueChange) -> Result<(), ServiceError> {
+        self.ctx.revocation.submitting();
+        match self.change(change).await? {
+            Answer::Other(QueueOutcome::Done) => Ok(()),
+            _ => Err(lease_lost()),
+        }
+    }
+
+    async fn change(&self, change: QueueChange) -> Result<Answer, ServiceError> {
+        let unknown = |why| {
+            ServiceError::new(
+                ErrorCode::Unavailable,
+                format!("{why}; the request may have been applied"),
+            )
+        };
+        tokio::select! {
+            biased;
+            answer = self.submit(change, false) => answer,
+            () = sleep(CHANGE_TIMEOUT) => Err(unknown("timed out waiting for the metadata group")),
+            () = self.frontend.lifecycle.refusing() => Err(unknown("this node is stopping")),
+        }
+    }
+
+    /// Cancel safe: a lease that is granted later is returned.
+    async fn submit(&self, change: QueueChange, waits: bool) -> Result<Answer, ServiceError> {
+        let key = (self.record.basin, self.record.id);
+        match self.frontend.queue_inbox.submit(key, change, waits).await {
+            Ok(Ok(Answer::Other(QueueOutcome::QueueGone))) => Err(stream_not_found(&self.record.name)),
+            Ok(answer) => answer,
+            Err(_) => Err(ServiceError::new(ErrorCode::Unavailable, "this node is stopping")),
+        }
+    }
+}
+
+impl Answer {
+    fn into_grant(self) -> Option<Grant> {
+        match self {
+            Self::Granted(grant) => Some(grant),
+            Self::Other(_) => None,
+        }
+    }
+}
+
+fn lease_ms(secs: Option<u32>) -> Result<u64, ServiceError> {
+    let (secs, most) = (
+        secs.map_or(LEASE_DEFAULT.as_secs(), u64::from),
+        LEASE_MAX.as_secs(),
+    );
+    if !(1..=most).contains(&secs) {
+        return Err(ServiceError::invalid(format!(
+            "lease_secs must be from 1 to {most} (got {secs})"
+        )));
+    }
+    Ok(secs * 1000)
+}
+
+fn failure(lease: Lease, error: &str) -> QueueChange {
+    let error = error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned();
+    QueueChange::Fail { lease, error }
+}
+
+fn lease_lost() -> ServiceError {
+    let why =
+        "the lease has ended: it was already used, it has expired, or its stream was deleted; claim again";
+    ServiceError::new(ErrorCode::LeaseLost, why)
+}
+
+fn is_deleted(error: &ServiceError) -> bool {
+    use ErrorCode::*;
+    matches!(
+        error.code(),
+        Some(StreamNotFound | StreamDeletionPending | BasinNotFound | BasinDeletionPending)
+    )
+}
+
+pub fn register(frontend: &Frontend, registry: &mut Registry) {
+    let help = "Changes to queues that this node has proposed, by kind";
+    registry
+        .computed(frontend.queue_inbox.clone())
+        .counters("queue_items", help, |inbox| {
+            let kinds = QueueChange::KINDS.into_iter().zip(&inbox.proposed);
+            // Purges belong to the deletion task.
+            let kinds = kinds.filter(|(kind, _)| *kind != "purge");
+            kinds
+                .map(|(kind, count)| (vec![("kind", kind.to_owned())], count.get()))
+                .collect()
+        });
+    let mut totals = registry.computed(frontend.meta.clone());
+    totals.gauge_if_known("queues", "Queues in the cluster", |meta| {
+        Some(meta.state().watch_totals().ok()?.queues)
+    });
+    let help = "Streams in the cluster's queues, by state: ready, leased, delayed or parked";
+    totals.gauges("queue_streams", help, |meta| {
+        let counts = meta
+            .state()
+            .queue_totals()
+            .into_iter()
+            .flat_map(|it| it.counts.by_status());
+        counts
+            .map(|(status, count)| (vec![("state", status.as_str().to_owned())], count))
+            .collect()
+    });
+    totals.counters(
+        "queue_expired_leases",
+        "Leases in the cluster's queues that have expired",
+        |meta| {
+            Vec::from_iter(
+                meta.state()
+                    .queue_totals()
+                    .map(|it| (Vec::new(), it.expired_leases)),
+            )
+        },
+    );
+}

@@ -1,0 +1,102 @@
+//! Sets the positions of streams, and retries those that are delayed or parked.
+
+use futures::future::try_join_all;
+use millrace_api::access::Operation;
+use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
+use millrace_api::json::{RefusedSeek, SeekRefusal, SeekResponse, SeekTarget};
+use millrace_api::limits::SEEK_STREAMS_MAX;
+use millrace_metadata::command::{QueueChange, QueueOutcome};
+use millrace_server_base::error::ServiceError;
+
+use super::Queue;
+use crate::audit::{Detail, Subject};
+use crate::queue_inbox::Answer;
+
+impl Queue<'_> {
+    /// Each stream is changed or refused on its own. The names are those that the caller sees.
+    pub async fn seek(&self, targets: Vec<SeekTarget>) -> Result<SeekResponse, ServiceError> {
+        if targets.len() > SEEK_STREAMS_MAX {
+            let why = format!(
+                "a seek takes at most {SEEK_STREAMS_MAX} streams (got {})",
+                targets.len()
+            );
+            return Err(ServiceError::invalid(why));
+        }
+        self.take_batches(targets.len())?;
+        self.frontend.metadata.linearize().await?;
+        let checked = try_join_all(targets.iter().map(|target| self.check(target))).await?;
+        let changes = targets.iter().zip(checked).map(|(target, checked)| async move {
+            let refusal = match checked {
+                Ok(stream) => {
+                    self.seek_one(QueueChange::Seek {
+                        stream,
+                        next: target.next,
+                    })
+                    .await?
+                }
+                Err(refusal) => Some(refusal),
+            };
+            Ok::<_, ServiceError>(refusal.map(|reason| RefusedSeek {
+                stream: target.stream.clone(),
+                reason,
+            }))
+        });
+        let changes = try_join_all(changes);
+        let subject =
+            Subject::stream(self.basin, &self.record.name).with(Detail::Seek { seek: targets.len() });
+        let entry = self
+            .frontend
+            .audit
+            .begin(self.ctx.actor(), Operation::ReconfigureStream.as_str(), subject)
+            .await;
+        self.ctx.revocation.submitting();
+        // The items may be in several entries, so any failure leaves the others in doubt.
+        let refused = entry.around(changes, |_| true).await.map_err(in_doubt)?;
+        Ok(SeekResponse {
+            refused: refused.into_iter().flatten().collect(),
+        })
+    }
+
+    async fn check(&self, target: &SeekTarget) -> Result<Result<StreamId, SeekRefusal>, ServiceError> {
+        let name = self.ctx.caller.whole(&target.stream)?;
+        if !name.starts_with(self.prefix()) {
+            let why = format!(
+                "stream {name:?} does not have the queue's prefix {:?}",
+                self.prefix()
+            );
+            return Err(ServiceError::invalid(why));
+        }
+        let Some(stream) = self
+            .frontend
+            .look_up(self.basin, &name)?
+            .filter(|it| self.record.delivers(it))
+        else {
+            return Ok(Err(SeekRefusal::NotFound));
+        };
+        let next = target.next.unwrap_or(0);
+        Ok(match self.tail_up_to(&stream, next).await? {
+            None => Err(SeekRefusal::NotFound),
+            Some(tail) if tail < next => Err(SeekRefusal::BeyondTail),
+            Some(_) => Ok(stream.id),
+        })
+    }
+
+    async fn seek_one(&self, change: QueueChange) -> Result<Option<SeekRefusal>, ServiceError> {
+        Ok(match self.change(change).await? {
+            Answer::Other(QueueOutcome::Done) => None,
+            Answer::Other(QueueOutcome::Leased) => Some(SeekRefusal::Leased),
+            _ => Some(SeekRefusal::NotFound),
+        })
+    }
+}
+
+fn in_doubt(error: ServiceError) -> ServiceError {
+    if error.is_callers_fault() || error.may_have_happened() {
+        return error;
+    }
+    ServiceError::new(
+        ErrorCode::Unavailable,
+        format!("some streams may have been changed: {error}"),
+    )
+}

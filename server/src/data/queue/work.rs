@@ -1,0 +1,310 @@
+//! `millrace work`: claims jobs, runs a [`Program`] for each while it extends the lease, and reports the result.
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use clap::Args;
+use futures::future::join_all;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
+use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
+use millrace_api::proto::{Header, SequencedRecord};
+use millrace_http_client::{Error, Resend};
+use reqwest::Method;
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::program::Program;
+use crate::data::args::StreamPath;
+use crate::data::config::seconds;
+use crate::data::connection::{Connection, Stream};
+use crate::data::describe::duration;
+use crate::data::failure::{Exit, Failure, Result};
+use crate::data::retry::Backoff;
+use crate::data::{json_line, note};
+
+/// Claims that wait at once. Each counts as a session.
+const CLAIMS_MAX: usize = 8;
+/// After a claim without a job, which a stopping node answers at once.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Run a program for the new records of a queue's streams
+///
+/// Starts PROGRAM once for each job, which is the next records of one stream. The program gets them on
+/// standard input, as the lines of `millrace read --json` with a `stream` field. Exit status 0 acknowledges
+/// them. Any other status retries them later, and `millrace show` displays the last line of standard error.
+///
+/// The job is also described by MILLRACE_JOB_BASIN, MILLRACE_JOB_STREAM, MILLRACE_JOB_TAG,
+/// MILLRACE_JOB_LEASE, MILLRACE_JOB_ATTEMPT, MILLRACE_JOB_SKIPPED and MILLRACE_JOB_CLOSED.
+///
+/// Run any number of workers. SIGTERM or Ctrl-C lets the running programs finish, and a second one kills
+/// them. Create the queue with `millrace create BASIN/QUEUE --queue PREFIX`.
+#[derive(Args)]
+pub struct WorkArgs {
+    /// The queue
+    #[arg(value_name = "BASIN/QUEUE", value_parser = StreamPath::parse)]
+    pub queue: StreamPath,
+
+    /// The program and its arguments
+    #[arg(value_name = "PROGRAM", last = true, required = true)]
+    program: Vec<OsString>,
+
+    /// Streams to handle at once
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    jobs: u16,
+
+    /// Stop a program that runs for longer, and count a failure
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = seconds)]
+    timeout: u64,
+
+    /// How long a stream waits if this worker dies; the lease is extended while the program runs
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = lease_secs)]
+    lease: u32,
+
+    /// The most records in a job
+    #[arg(long, value_name = "COUNT", default_value_t = BATCH_RECORDS_MAX as u32,
+          value_parser = clap::value_parser!(u32).range(1..))]
+    count: u32,
+
+    #[command(flatten)]
+    pub connection: Connection,
+}
+
+fn lease_secs(text: &str) -> anyhow::Result<u32> {
+    let secs = seconds(text)?;
+    anyhow::ensure!((1..=LEASE_MAX.as_secs()).contains(&secs), "expected 1s to 1h");
+    Ok(secs as u32)
+}
+
+struct Worker {
+    args: WorkArgs,
+    queue: Stream,
+    claims: Semaphore,
+    stop: CancellationToken,
+}
+
+pub async fn run(args: WorkArgs) -> Result<()> {
+    let queue = args.connection.stream(&args.queue).await?;
+    let listen = |kind| signal(kind).map_err(|error| Exit::Other.because(error));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    note(&format!("waiting for jobs of {}", args.queue));
+    let worker = Worker {
+        args,
+        queue,
+        claims: Semaphore::new(CLAIMS_MAX),
+        stop: CancellationToken::new(),
+    };
+    let slots = join_all((0..worker.args.jobs).map(async |_| {
+        let _stop_others = worker.stop.drop_guard_ref();
+        worker.work().await
+    }));
+    let mut slots = std::pin::pin!(slots);
+    loop {
+        tokio::select! {
+            ended = &mut slots => return ended.into_iter().collect(),
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        if worker.stop.is_cancelled() {
+            return Err(Exit::Interrupted.because("killed the running programs; their jobs are retried"));
+        }
+        note("stopping once the running programs have finished");
+        worker.stop.cancel();
+    }
+}
+
+impl Worker {
+    async fn work(&self) -> Result<()> {
+        while let Some(claimed) = self.stop.run_until_cancelled(self.next_job()).await {
+            let (job, batch) = claimed?;
+            self.handle(&job, &lines(&job, batch)?).await?;
+        }
+        Ok(())
+    }
+
+    async fn next_job(&self) -> Result<(Claimed, ReadBatch)> {
+        let _turn = self.claims.acquire().await;
+        let request = ClaimRequest {
+            wait: None,
+            lease_secs: Some(self.args.lease),
+            count: Some(self.args.count),
+        };
+        let mut backoff = Backoff::default();
+        loop {
+            match self.queue.api.claim(request).await {
+                Ok(Some(job)) => return Ok(job),
+                Ok(None) => backoff = Backoff::default(),
+                // The server has counted it as that stream's failure.
+                Err(error)
+                    if [ErrorCode::BadHeader, ErrorCode::DecryptionFailed]
+                        .iter()
+                        .any(|it| error.has_code(*it)) =>
+                {
+                    note(&format!("millrace: warning: {}", Failure::from(error)));
+                }
+                Err(error) if error.has_code(ErrorCode::BadPath) => {
+                    return Err(Exit::Other.because(format!(
+                        "the server does not support queues: {}",
+                        Failure::from(error)
+                    )));
+                }
+                Err(error) => backoff.after(error, Resend::Idempotent, Duration::MAX).await?,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Fails only if the program cannot be started for any job.
+    async fn handle(&self, job: &Claimed, input: &str) -> Result<()> {
+        let mut program = match Program::start(&self.args.program, &self.args.queue.basin, job) {
+            Ok(program) => program,
+            Err(error) => {
+                let why = format!("failed to start {}: {error}", self.args.program[0].display());
+                self.report(job, Err(why.clone())).await;
+                let is_fatal = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+                return if is_fatal {
+                    Err(Exit::Invalid.because(why))
+                } else {
+                    Ok(())
+                };
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = timeout(Duration::from_secs(self.args.timeout), program.finish(input)) => Ok(ended),
+            error = self.keep_lease(job.lease) => Err(error),
+        };
+        program.stop().await;
+        match ended {
+            Ok(Ok(result)) => self.report(job, result).await,
+            Ok(Err(_)) => {
+                self.report(
+                    job,
+                    Err(format!("timed out after {}", duration(self.args.timeout))),
+                )
+                .await;
+            }
+            Err(error) => warn(
+                job,
+                &format!("stopped the program, because its lease is lost: {error}"),
+            ),
+        }
+        Ok(())
+    }
+
+    async fn report(&self, job: &Claimed, result: Result<(), String>) {
+        let (lease, deadline) = (job.lease, Instant::now() + self.lease());
+        let reported = match result {
+            Ok(()) => {
+                self.post(
+                    "/ack",
+                    &AckRequest {
+                        lease,
+                        next: job.next,
+                    },
+                    deadline,
+                )
+                .await
+            }
+            Err(error) => {
+                warn(job, &format!("attempt {} failed: {error}", job.attempt));
+                self.post(
+                    "/fail",
+                    &FailRequest {
+                        lease,
+                        error: Some(error),
+                    },
+                    deadline,
+                )
+                .await
+            }
+        };
+        if let Err(error) = reported {
+            warn(
+                job,
+                &format!("failed to report the result, so the job may run again: {error}"),
+            );
+        }
+    }
+
+    /// Returns when the lease is lost, or may have expired.
+    async fn keep_lease(&self, lease: Lease) -> Failure {
+        let (request, mut renewed) = (
+            ExtendRequest {
+                lease,
+                lease_secs: Some(self.args.lease),
+            },
+            Instant::now(),
+        );
+        loop {
+            sleep_until(renewed + self.lease() / 3).await;
+            match self.post("/extend", &request, renewed + self.lease()).await {
+                Ok(sent) => renewed = sent,
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Retries until the deadline. Returns when the successful attempt was sent.
+    async fn post(&self, suffix: &str, body: &impl Serialize, deadline: Instant) -> Result<Instant> {
+        let attempts = async {
+            let mut backoff = Backoff::default();
+            loop {
+                let sent = Instant::now();
+                match self
+                    .queue
+                    .api
+                    .request(Method::POST, suffix)
+                    .json(body)
+                    .fetch()
+                    .await
+                {
+                    Ok(_) => return Ok::<_, Error>(sent),
+                    Err(error) => backoff.after(error, Resend::Idempotent, Duration::MAX).await?,
+                }
+            }
+        };
+        let late = |_| Exit::Unavailable.because("the server did not answer in time");
+        Ok(timeout_at(deadline, attempts).await.map_err(late)??)
+    }
+
+    fn lease(&self) -> Duration {
+        Duration::from_secs(self.args.lease.into())
+    }
+}
+
+fn warn(job: &Claimed, text: &str) {
+    note(&format!("millrace: warning: {}: {text}", job.stream));
+}
+
+/// The program's input.
+fn lines(job: &Claimed, batch: ReadBatch) -> Result<String> {
+    let decode = |text: String| {
+        let invalid = |error| Exit::Other.because(format!("the server sent invalid base64: {error}"));
+        STANDARD.decode(text).map(Bytes::from).map_err(invalid)
+    };
+    let mut lines = String::new();
+    for record in batch.records {
+        let headers = record.headers.into_iter().map(|(name, value)| {
+            Ok(Header {
+                name: decode(name)?,
+                value: decode(value)?,
+            })
+        });
+        let record = SequencedRecord {
+            seq_num: record.seq_num,
+            timestamp: record.timestamp,
+            headers: headers.collect::<Result<_>>()?,
+            body: decode(record.body)?,
+        };
+        lines += &(json_line::write(&record, Some(&job.stream)) + "\n");
+    }
+    Ok(lines)
+}

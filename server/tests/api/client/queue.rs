@@ -1,0 +1,89 @@
+//! The worker's loop.
+
+use std::cell::{Cell, RefCell};
+use std::future::pending;
+use std::time::Duration;
+
+use millrace_client::*;
+use millrace_testkit::wait::eventually;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::{client, stream_of};
+use crate::node::TestNode;
+use crate::sdk::fixture::soon;
+
+/// Each name gets a stream with one record.
+async fn queue_of(node: &TestNode, names: &[&str]) -> (Basin, Queue) {
+    let client = client(node);
+    let basin = client.basin(stream_of(&client).await.basin()).unwrap();
+    let (queue, config) = (
+        basin.queue("jobs").unwrap(),
+        QueueConfig::new("x").max_attempts(1),
+    );
+    assert!(queue.create_if_missing(config.clone()).await.unwrap());
+    assert!(!queue.create_if_missing(config).await.unwrap());
+    queue.create_if_missing("y").await.unwrap_err();
+    for name in names {
+        let stream = basin.stream(name).unwrap();
+        stream.create(StreamConfig::default()).await.unwrap();
+        stream.append(Batch::new(["a"]).unwrap()).await.unwrap();
+    }
+    (basin, queue)
+}
+
+#[tokio::test]
+async fn errors_panics_and_timeouts_fail_a_job_and_a_stop_waits_for_handlers() {
+    let node = TestNode::start(|_| {});
+    let (_, queue) = queue_of(&node, &["x-error", "x-hang", "x-ok", "x-panic"]).await;
+    let started = Cell::new(0);
+    let stop = eventually("all have started", async || started.get() == 4);
+    let options = WorkOptions::default()
+        .concurrency(4)
+        .timeout(Duration::from_secs(2));
+    let working = queue.work_until(stop, options, async |job| {
+        started.set(started.get() + 1);
+        match &*job.stream {
+            "x-error" => Err("no"),
+            "x-hang" => pending().await,
+            "x-panic" => panic!("oh"),
+            _ => Ok(()),
+        }
+    });
+    soon(working).await.unwrap();
+    let streams = queue.list(None, "").await.unwrap().streams;
+    let errors: Vec<_> = streams.iter().map(|it| (it.next, it.error.as_deref())).collect();
+    let expected = [
+        (0, Some("no")),
+        (0, Some("the handler timed out after 2s")),
+        (1, None),
+        (0, Some("the handler panicked: oh")),
+    ];
+    assert_eq!(errors, expected);
+}
+
+#[tokio::test]
+async fn a_lease_is_extended_until_it_is_lost_and_a_deleted_queue_ends_the_loop() {
+    let node = TestNode::start(|_| {});
+    let (basin, queue) = queue_of(&node, &["x"]).await;
+    let (running, guards) = (Notify::new(), RefCell::new(Vec::new()));
+    let working = queue.work(WorkOptions::default().lease(Duration::from_secs(6)), async |_| {
+        let (_guard, canceled) = tokio::sync::oneshot::channel::<()>();
+        guards.borrow_mut().push(canceled);
+        running.notify_one();
+        pending::<Result<(), Error>>().await
+    });
+    let steering = async {
+        running.notified().await;
+        sleep(Duration::from_secs(7)).await;
+        let other = queue.claim(ClaimOptions::default().wait(Duration::ZERO)).await;
+        assert_eq!(other.unwrap(), None);
+        assert_eq!(queue.list(None, "").await.unwrap().leased, 1);
+        basin.stream("x").unwrap().delete().await.unwrap();
+        let canceled = guards.borrow_mut().remove(0);
+        soon(canceled).await.unwrap_err();
+        basin.stream("jobs").unwrap().delete().await.unwrap();
+    };
+    let (ended, ()) = tokio::join!(working, steering);
+    assert_eq!(ended.unwrap_err().code(), Some("stream_not_found"));
+}

@@ -1,0 +1,364 @@
+//! Queues through HTTP. The rules of positions and leases are tested in `millrace-metadata`.
+
+use std::time::Duration;
+
+use millrace_testkit::wait::eventually;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use crate::http::access_tokens::{issue, operator_of, with};
+use crate::http::support::{Api, Reply, TestNode};
+use crate::http::watches::{durable, scoped};
+use crate::http::{audit, limits};
+
+async fn create(api: &Api, name: &str, queue: Value) -> Reply {
+    api.post("/streams", json!({"stream": name, "queue": queue}))
+        .await
+}
+
+/// The queue `q` of the prefix `s`, on a node that never flushes by itself.
+async fn queued() -> (TestNode, Api) {
+    let node = TestNode::start(|settings| settings.flush_interval = Some(Duration::from_secs(3600)));
+    let api = Api::on(&node).await;
+    create(&api, "q", json!({"prefix": "s", "max_attempts": 2}))
+        .await
+        .expect(201);
+    (node, api)
+}
+
+async fn append(api: &Api, stream: &str, bodies: &[&str]) {
+    api.put(&format!("/streams/{stream}"), json!({})).await;
+    api.append(&format!("/streams/{stream}/records"), bodies).await;
+}
+
+async fn command(api: &Api, stream: &str, name: &str, body: &str) {
+    let records = json!({"records": [{"headers": [["", name]], "body": body}]});
+    api.post(&format!("/streams/{stream}/records"), records)
+        .await
+        .expect(200);
+}
+
+async fn claim(api: &Api, options: Value) -> Value {
+    api.post("/streams/q/claim", options).await.expect(200).json()
+}
+
+async fn assert_no_work(api: &Api) {
+    api.post("/streams/q/claim", json!({"wait": 1})).await.expect(204);
+}
+
+async fn ack(api: &Api, job: &Value) -> Reply {
+    api.post(
+        "/streams/q/ack",
+        json!({"lease": job["lease"], "next": job["next"]}),
+    )
+    .await
+}
+
+fn bodies(job: &Value) -> Vec<&str> {
+    let records = job["records"].as_array().unwrap().iter();
+    records.map(|it| it["body"].as_str().unwrap()).collect()
+}
+
+async fn listed(api: &Api, query: &str) -> Value {
+    api.get(&format!("/streams/q/watched?{query}"))
+        .await
+        .expect(200)
+        .json()
+}
+
+#[tokio::test]
+async fn records_are_delivered_in_order_without_a_flush() {
+    let (_node, api) = queued().await;
+    append(&api, "other", &["no"]).await;
+    let (first, ()) = tokio::join!(
+        claim(&api, json!({"count": 2})),
+        append(&api, "s1", &["a", "b", "c"])
+    );
+    assert_eq!(
+        (bodies(&first), &first["next"], &first["attempt"]),
+        (vec!["a", "b"], &json!(2), &json!(1))
+    );
+    assert_eq!(
+        first["tag"],
+        api.get("/streams?prefix=s").await.json()["streams"][0]["tag"]
+    );
+    append(&api, "s1", &["d"]).await;
+    assert_no_work(&api).await;
+    ack(&api, &first).await.expect(204);
+    ack(&api, &first).await.expect_error(409, "lease_lost");
+
+    let mut second = claim(&api, json!({})).await;
+    assert_eq!(bodies(&second), ["c", "d"]);
+    append(&api, "s1", &["answer"]).await;
+    for (next, status) in [(1, 422), (6, 422), (5, 204)] {
+        second["next"] = next.into();
+        ack(&api, &second).await.expect(status);
+    }
+    assert_no_work(&api).await;
+    let stream = json!({"stream": "s1", "tag": first["tag"], "next": 5, "tail": 5, "state": "idle", "attempts": 0, "error": null});
+    assert_eq!(listed(&api, "").await["streams"], json!([stream]));
+}
+
+#[tokio::test]
+async fn commands_are_left_out_but_a_close_and_trimmed_records_are_reported() {
+    let (_node, api) = queued().await;
+    append(&api, "s1", &["a"]).await;
+    let job = claim(&api, json!({})).await;
+    command(&api, "s1", "fence", job["lease"].as_str().unwrap()).await;
+    ack(&api, &job).await.expect(204);
+    assert_no_work(&api).await;
+
+    append(&api, "s1", &["b", "c"]).await;
+    command(&api, "s1", "trim", "\0\0\0\0\0\0\0\u{3}").await;
+    let job = claim(&api, json!({})).await;
+    assert_eq!(
+        (bodies(&job), &job["skipped"], &job["next"]),
+        (vec!["c"], &json!(1), &json!(5))
+    );
+    ack(&api, &job).await.expect(204);
+
+    command(&api, "s1", "close", "").await;
+    let job = claim(&api, json!({})).await;
+    assert_eq!((bodies(&job), &job["closed"]), (vec![], &json!(true)));
+    ack(&api, &job).await.expect(204);
+    assert_no_work(&api).await;
+}
+
+#[tokio::test]
+async fn a_fork_delivers_only_its_own_records_and_a_reused_name_starts_afresh() {
+    let (_node, api) = queued().await;
+    durable(&api, Method::PUT, "origin", &[], "1").await.expect(201);
+    let fork = [("stream-forked-from", "/v1/stream/origin")];
+    durable(&api, Method::PUT, "s-empty", &fork, "").await.expect(201);
+    durable(&api, Method::PUT, "s1", &fork, "2").await.expect(201);
+    let old = claim(&api, json!({})).await;
+    assert_eq!((&old["stream"], bodies(&old)), (&json!("s1"), vec!["2"]));
+    durable(&api, Method::DELETE, "s1", &[], "").await.expect(204);
+    durable(&api, Method::PUT, "s1", &[], "3").await.expect(201);
+    let new = claim(&api, json!({})).await;
+    assert!(bodies(&new) == ["3"] && new["tag"] != old["tag"], "{new}");
+    ack(&api, &old).await.expect_error(409, "lease_lost");
+    assert_no_work(&api).await;
+}
+
+#[tokio::test]
+async fn a_stream_that_keeps_failing_is_parked_until_a_seek() {
+    let (node, api) = queued().await;
+    append(&api, "s1", &["a", "b"]).await;
+    let expired = claim(&api, json!({"lease_secs": 1})).await;
+    let job = claim(&api, json!({})).await;
+    assert_eq!(job["attempt"], 2);
+    let seek = async |next: Value| {
+        let streams = json!([{"stream": "s1", "next": next}, {"stream": "s-missing"}]);
+        let reply = api.post("/streams/q/seek", json!({"streams": streams})).await;
+        let refused = reply.expect(200).json()["refused"].as_array().unwrap().clone();
+        Vec::from_iter(refused.iter().map(|it| it["reason"].as_str().unwrap().to_owned()))
+    };
+    assert_eq!(seek(json!(0)).await, ["leased", "not_found"]);
+    for (job, status) in [(&expired, 409), (&job, 204)] {
+        api.post("/streams/q/extend", json!({"lease": job["lease"]}))
+            .await
+            .expect(status);
+        api.post("/streams/q/fail", json!({"lease": job["lease"], "error": "boom"}))
+            .await
+            .expect(status);
+    }
+    assert_no_work(&api).await;
+    let page = listed(&api, "state=parked").await;
+    assert_eq!(
+        page["counts"],
+        json!({"ready": 0, "leased": 0, "delayed": 0, "parked": 1})
+    );
+    assert_eq!(
+        (&page["streams"][0]["error"], &page["streams"][0]["attempts"]),
+        (&json!("boom"), &json!(2))
+    );
+    assert_eq!(listed(&api, "state=ready").await["streams"], json!([]));
+    let metrics = Reply::of(api.client.get(node.metrics_url())).await.body;
+    for line in [
+        "millrace_queue_streams{state=\"parked\"} 1",
+        "millrace_queue_expired_leases_total{} 1",
+    ] {
+        assert!(String::from_utf8_lossy(&metrics).contains(line), "{line}");
+    }
+
+    assert_eq!(seek(json!(3)).await, ["beyond_tail", "not_found"]);
+    assert_eq!(seek(json!(1)).await, ["not_found"]);
+    let job = claim(&api, json!({})).await;
+    assert_eq!((bodies(&job), &job["attempt"]), (vec!["b"], &json!(1)));
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_keeps_no_lease_and_a_deletion_ends_a_waiting_claim() {
+    let (_node, api) = queued().await;
+    let left = timeout(
+        Duration::from_millis(300),
+        claim(&api, json!({"lease_secs": 3600})),
+    );
+    left.await.unwrap_err();
+    sleep(Duration::from_millis(300)).await;
+    append(&api, "s1", &["a"]).await;
+    assert_eq!(claim(&api, json!({})).await["attempt"], 1);
+
+    let delete = async {
+        sleep(Duration::from_millis(300)).await;
+        api.delete("/streams/q").await.expect(202);
+    };
+    let (waited, ()) = tokio::join!(api.post("/streams/q/claim", json!({"wait": 55})), delete);
+    waited.expect_error(404, "stream_not_found");
+    eventually("the queue is purged", async || {
+        create(&api, "q", json!({"prefix": "s"})).await.status == 201
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_claim_without_the_key_fails_its_stream_and_names_it() {
+    let api = Api::with_config(json!({"stream_cipher": "aegis-256", "create_stream_on_append": true})).await;
+    create(&api, "q", json!({"prefix": "s"})).await.expect(201);
+    let keyed = async |path: &str, body: Value| {
+        let request = api.request(Method::POST, path).json(&body);
+        Reply::of(request.header("s2-encryption-key", "A".repeat(43) + "="))
+            .await
+            .expect(200)
+            .json()
+    };
+    keyed("/streams/s1/records", json!({"records": [{"body": "secret"}]})).await;
+    let refused = api.post("/streams/q/claim", json!({})).await.expect(400).json();
+    assert!(
+        refused["message"].as_str().unwrap().contains("\"s1\""),
+        "{refused}"
+    );
+    let job = keyed("/streams/q/claim", json!({})).await;
+    assert_eq!((bodies(&job), &job["attempt"]), (vec!["secret"], &json!(2)));
+}
+
+#[tokio::test]
+async fn bad_requests_name_their_cause() {
+    let (_node, api) = queued().await;
+    append(&api, "plain", &["a"]).await;
+    let (lease, queue) = ("A".repeat(32), json!({"prefix": "s"}));
+    let many = vec![json!({"stream": "s"}); 1001];
+    for (path, body, cause) in [
+        ("", json!({"stream": "x", "queue": {}}), "`prefix`"),
+        (
+            "",
+            json!({"stream": "x", "queue": {"prefix": "s", "max_attempts": 0}}),
+            "max_attempts",
+        ),
+        (
+            "",
+            json!({"stream": "x", "queue": {"prefix": "s".repeat(513)}}),
+            "512",
+        ),
+        ("", json!({"stream": "x", "queue": queue, "watch": queue}), "both"),
+        (
+            "",
+            json!({"stream": "x", "config": {"queue": queue}}),
+            "misplaced",
+        ),
+        ("/q/records", json!({"records": [{"body": "a"}]}), "a queue"),
+        ("/plain/claim", json!({}), "not a queue"),
+        ("/missing/claim", json!({}), "does not exist"),
+        ("/q/claim", json!({"lease": 5}), "`lease`"),
+        ("/q/claim", json!({"lease_secs": 3601}), "3600"),
+        ("/q/claim", json!({"count": 0}), "count"),
+        ("/q/ack", json!({"lease": "x", "next": 1}), "invalid lease"),
+        ("/q/ack", json!({"lease": lease}), "`next`"),
+        ("/q/ack", json!({"lease": lease, "next": 1}), "has ended"),
+        (
+            "/q/extend",
+            json!({"lease": lease, "lease_secs": 0}),
+            "lease_secs",
+        ),
+        ("/q/seek", json!({"streams": [{"stream": "plain"}]}), "prefix"),
+        ("/q/seek", json!({"streams": many}), "at most"),
+    ] {
+        let reply = api.post(&format!("/streams{path}"), body).await;
+        let message = reply.json()["message"].to_string();
+        assert!(
+            reply.status.is_client_error() && message.contains(cause),
+            "{path}: {message}"
+        );
+    }
+    for (query, status) in [
+        ("state=busy", 400),
+        ("state=idle", 422),
+        ("state=ready&start_after=s1", 422),
+    ] {
+        api.get(&format!("/streams/q/watched?{query}"))
+            .await
+            .expect(status);
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_works_under_its_own_names_and_only_on_its_own_streams() {
+    let node = audit::audited();
+    let api = operator_of(&node).await;
+    let ops = [
+        "create-stream",
+        "reconfigure-stream",
+        "list-streams",
+        "check-tail",
+        "read",
+        "append",
+    ];
+    let scope = json!({"basins": {"prefix": ""}, "streams": {"prefix": "alice-"}, "ops": ops});
+    let alice = with(
+        &api,
+        &issue(
+            &api,
+            json!({"id": "alice", "scope": scope, "auto_prefix_streams": true}),
+        )
+        .await,
+    );
+    let created = create(&alice, "q", json!({"prefix": "s"}))
+        .await
+        .expect(201)
+        .json();
+    assert_eq!(created["queue"], json!({"prefix": "s", "max_attempts": 20}));
+    assert_eq!(
+        audit::event(&api, "create-stream", "done").await["queue"]["prefix"],
+        "alice-s"
+    );
+    append(&api, "s0", &["no"]).await;
+    append(&alice, "s1", &["a"]).await;
+    assert_eq!(claim(&alice, json!({})).await["stream"], "s1");
+    assert_eq!(listed(&alice, "state=leased").await["streams"][0]["stream"], "s1");
+    assert_no_work(&alice).await;
+
+    // The queue's name is in the scope, but its prefix is wider.
+    let narrow = scoped(&api, "u-").await;
+    create(&narrow, "u-q", json!({"prefix": "u"}))
+        .await
+        .expect_error(403, "permission_denied");
+    create(&api, "u-q", json!({"prefix": "u"})).await.expect(201);
+    narrow
+        .post("/streams/u-q/claim", json!({}))
+        .await
+        .expect_error(403, "permission_denied");
+    narrow
+        .get("/streams/u-q/watched")
+        .await
+        .expect_error(403, "permission_denied");
+}
+
+#[tokio::test]
+async fn a_rate_limits_claims_but_never_an_acknowledgement() {
+    let (node, _file) = limits::node("[basins.'*']\nappend-batches = 2");
+    let api = Api::on(&node).await;
+    create(&api, "q", json!({"prefix": "s"})).await.expect(201);
+    append(&api, "s1", &["a"]).await;
+    let job = claim(&api, json!({})).await;
+    eventually("claims are limited", async || {
+        let claims = (0..8).map(|_| api.post("/streams/q/claim", json!({"wait": 0})));
+        futures::future::join_all(claims)
+            .await
+            .iter()
+            .any(|it| it.status == 429)
+    })
+    .await;
+    ack(&api, &job).await.expect(204);
+}
