@@ -1,5 +1,5 @@
 // Cannot match inside a string, where the second quote would be escaped.
-const U64_FIELD = /("(?:seq_num|timestamp|seq_num_mismatch|age|min_age_secs|ttl_secs)":\s*)(\d+)/g;
+const U64_FIELD = /("(?:seq_num|timestamp|seq_num_mismatch|age|min_age_secs|ttl_secs|next|tail)":\s*)(\d+)/g;
 
 /**
  * Parses a response. Fields that can exceed 2^53 become strings.

@@ -65,17 +65,18 @@ export const deleteBasin = (basin) => request(`basins/${segment(basin)}`, { meth
 /** @type {(basin: string, query: ListQuery, signal: AbortSignal) => Promise<Page<Resource>>} */
 export const listStreams = (basin, query, signal) => list("streams", { headers: { "s2-basin": basin }, query, signal });
 
-/** @param {StreamRef} ref @param {object} config @param {Resource["watch"]} watch */
-export async function createStream({ basin, stream }, config, watch) {
+/** @param {StreamRef} ref @param {object} config @param {Pick<Resource, "watch" | "queue">} kind */
+export async function createStream({ basin, stream }, config, { watch, queue }) {
   /** @type {Resource} */
   const created = await request("streams", {
     method: "POST",
     headers: { "s2-basin": basin },
-    body: { stream, config, watch },
-    needs: watch ? "create-stream, list-streams, check-tail" : "create-stream",
+    body: { stream, config, watch, queue },
+    needs: watch || queue ? "create-stream, list-streams, check-tail" : "create-stream",
   });
-  if (watch && !created.watch) {
-    throw new ApiError("not_implemented", "The node does not support watches and created a plain stream. Delete it.");
+  if ((watch && !created.watch) || (queue && !created.queue)) {
+    const kinds = watch ? "watches" : "queues";
+    throw new ApiError("not_implemented", `The node does not support ${kinds} and created a plain stream. Delete it.`);
   }
 }
 

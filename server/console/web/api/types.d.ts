@@ -19,7 +19,23 @@ export interface Resource {
   expires_at?: string;
   forked_from?: string;
   watch?: { prefix: string };
+  queue?: { prefix: string; max_attempts: number };
   summary?: StreamSummary;
+}
+
+export interface QueuedStream {
+  stream: string;
+  next: U64;
+  tail: U64;
+  state: string;
+  attempts: number;
+  error: string | null;
+}
+
+export interface QueuePage {
+  counts: { ready: number; leased: number; delayed: number; parked: number };
+  streams: QueuedStream[];
+  next_start_after: string | null;
 }
 
 export interface StreamSummary {

@@ -1,14 +1,15 @@
 /** @import { Resource } from "../api/types.js" */
 /** @import { Column } from "../ui/blocks.js" */
-import { expiryText, watchedText } from "../config/fields.js";
+import { expiryText, prefixText } from "../config/fields.js";
 import { localMinute } from "../text/format.js";
 import { badge, muted, named } from "../ui/blocks.js";
 import { h } from "../ui/dom.js";
 import { icon } from "../ui/icons.js";
 
-/** A watch's prefix, or the settings of a stream that Durable Streams created. @param {Resource} item */
+/** The prefix of a watch or queue, or the settings of a stream that Durable Streams created. @param {Resource} item */
 function note(item) {
-  if (item.watch) return h("small", { class: "muted" }, "Watch of ", watchedText(item));
+  if (item.watch) return h("small", { class: "muted" }, "Watch of ", prefixText(item.watch));
+  if (item.queue) return h("small", { class: "muted" }, "Queue of ", prefixText(item.queue));
   const expiry = expiryText(item);
   const source = item.forked_from && [" · fork of ", named(item.forked_from)];
   return (

@@ -39,9 +39,9 @@ export function expiryText({ ttl_secs, expires_at }) {
   return ttl_secs ? `after ${duration(BigInt(ttl_secs))} idle` : expires_at && localMinute(expires_at);
 }
 
-/** The streams that a watch covers. @param {Resource} stream @returns {Child} */
-export function watchedText({ watch }) {
-  return watch && (watch.prefix ? ["prefix ", named(watch.prefix)] : "all streams");
+/** The streams that a watch or queue covers. @param {{ prefix: string }} covering @returns {Child} */
+export function prefixText({ prefix }) {
+  return prefix ? ["prefix ", named(prefix)] : "all streams";
 }
 
 /** @param {StreamConfig} config @returns {Editor & { setWatch: (isWatch: boolean) => void }} */

@@ -1,4 +1,4 @@
-/** @import { StreamRecord, StreamRef } from "../api/types.js" */
+/** @import { Resource, StreamRecord, StreamRef } from "../api/types.js" */
 /** @import { QueryChanges, View } from "../app/location.js" */
 /** @import { Hit } from "./match.js" */
 
@@ -8,7 +8,7 @@ import { describeStream } from "../api/resources.js";
 import { keyOf, setKey } from "../api/session.js";
 import { setQuery } from "../app/location.js";
 import { firstCommands } from "../basins/first-commands.js";
-import { expiryText, retentionText, watchedText } from "../config/fields.js";
+import { expiryText, prefixText, retentionText } from "../config/fields.js";
 import { capitalize, localMinute } from "../text/format.js";
 import { empty, facts, muted, named, row } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
@@ -29,6 +29,7 @@ import { readLead, readPage } from "./paging.js";
 import { RecordSearch } from "./search.js";
 
 /** @typedef {"open" | "closed" | "watch"} StreamState */
+/** @typedef {(queue: NonNullable<Resource["queue"]>) => void} OnQueue A queue has no records, so the viewer ends. */
 
 /** Records shown before a match in joined text. Fewer than a page of rows, so that the other formats show it too. */
 const BEFORE_MATCH = 50n;
@@ -46,6 +47,7 @@ export class RecordViewer {
   #ref;
   #view;
   #onState;
+  #onQueue;
   /** @type {RecordList | JoinedText} */
   #list = new RecordList("text", () => this.#pause());
   #formats = segmented("Format", FORMATS, "", (format) => {
@@ -84,11 +86,17 @@ export class RecordViewer {
   #newer = button("Newer", () => this.#jump({ seq: this.#next }));
   summary = h("div", { class: "summary" });
 
-  /** @param {StreamRef} ref @param {View} view @param {(state: StreamState) => void} onState */
-  constructor(ref, view, onState) {
+  /**
+   * @param {StreamRef} ref
+   * @param {View} view
+   * @param {(state: StreamState) => void} onState
+   * @param {OnQueue} onQueue
+   */
+  constructor(ref, view, onState, onQueue) {
     this.#ref = ref;
     this.#view = view;
     this.#onState = onState;
+    this.#onQueue = onQueue;
     this.#copy.hidden = true;
     const position = positionForm(
       view.query,
@@ -211,7 +219,8 @@ export class RecordViewer {
     this.#live.show("");
     this.#updatePager();
     try {
-      const { encrypted, closed, type, writable } = await this.#describe(signal);
+      const { encrypted, closed, type, writable, queue } = await this.#describe(signal);
+      if (queue) return this.#onQueue(queue);
       if (encrypted && !keyOf(this.#ref)) return this.#lock();
       const { records, next, tail, lead } = await this.#readPage(type, signal);
       const follow = query.get("follow") === "1";
@@ -257,7 +266,7 @@ export class RecordViewer {
     fill(
       this.summary,
       facts({
-        "Watch of": info && watchedText(info),
+        "Watch of": info?.watch && prefixText(info.watch),
         "Next record": this.#tailText,
         Storage: storageText(info?.summary?.storage_class, config?.storage_class),
         Retention: config && retentionText(config),
@@ -271,7 +280,7 @@ export class RecordViewer {
     if (info && !info.cipher) setKey(this.#ref, null);
     const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
     this.#offerKey(encrypted);
-    return { encrypted, closed, type, writable };
+    return { encrypted, closed, type, writable, queue: info?.queue };
   }
 
   /** @param {boolean} offer */

@@ -27,14 +27,31 @@ export function createStreamDialog(basin) {
     prefix,
     "Leave it empty for all streams. Anyone who can read the watch sees their names and tails.",
   );
-  prefixField.hidden = true;
-  watch.box.addEventListener("change", () => {
+  const queue = checkbox("Create a queue, which hands the records of other streams to workers");
+  const [queued, attempts] = [input(), input({ type: "number", min: 1, value: 20 })];
+  const queueFields = [
+    field("Queued prefix", queued, "Leave it empty for all streams. Only new records are delivered."),
+    field("Max attempts", attempts, "A stream is parked after this many failures without progress."),
+  ];
+  const showFields = () => {
     prefixField.hidden = !watch.box.checked;
-    editor.setWatch(watch.box.checked);
-  });
+    for (const each of queueFields) each.hidden = !queue.box.checked;
+    attempts.disabled = !queue.box.checked;
+    editor.setWatch(watch.box.checked || queue.box.checked);
+  };
+  showFields();
+  for (const { box } of [watch, queue]) {
+    box.addEventListener("change", () => {
+      (box === watch.box ? queue : watch).box.checked = false;
+      showFields();
+    });
+  }
   const submit = async () => {
     const ref = { basin, stream: name.value };
-    await createStream(ref, editor.changes() ?? {}, watch.box.checked ? { prefix: prefix.value } : undefined);
+    await createStream(ref, editor.changes() ?? {}, {
+      ...(watch.box.checked && { watch: { prefix: prefix.value } }),
+      ...(queue.box.checked && { queue: { prefix: queued.value, max_attempts: Number(attempts.value) } }),
+    });
     return streamHref(ref);
   };
   formDialog(
@@ -43,6 +60,8 @@ export function createStreamDialog(basin) {
     field("Name", name, "Up to 512 bytes. A shared prefix, as in orders/eu, groups streams for search and tokens."),
     watch.element,
     prefixField,
+    queue.element,
+    queueFields,
     disclosure("Override the basin's defaults", editor.content),
   );
 }

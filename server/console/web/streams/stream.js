@@ -6,6 +6,7 @@ import { setKey } from "../api/session.js";
 import { go, href, streamHref } from "../app/location.js";
 import { streamEditor } from "../config/fields.js";
 import { settings } from "../config/settings.js";
+import { queuePanel } from "../queues/panel.js";
 import { exportDialog } from "../records/export.js";
 import { RecordViewer } from "../records/viewer.js";
 import { named, page, tabs } from "../ui/blocks.js";
@@ -38,7 +39,7 @@ function streamSettings(ref, view) {
   return settings(view.signal, {
     async load(signal) {
       const { info, config } = await describeStream(ref, signal);
-      isWatch = Boolean(info?.watch);
+      isWatch = Boolean(info?.watch ?? info?.queue);
       // If the token may not see the configuration, this reports the missing permission.
       return config ?? streamConfig(ref, signal);
     },
@@ -85,7 +86,12 @@ export function streamPage(ref, tab, view) {
       action.hidden = !offered;
     }
   };
-  const viewer = new RecordViewer(ref, view, offerWrites);
+  const viewer = new RecordViewer(ref, view, offerWrites, (queue) => {
+    element.querySelector(".page-head > .row")?.remove();
+    bar.firstElementChild?.replaceChildren("Streams");
+    viewer.summary.remove();
+    viewer.element.replaceWith(...queuePanel(ref, queue, view));
+  });
   const actions = [
     search,
     button("Export", () => exportDialog(ref, view.signal), { icon: "download" }),
