@@ -20,6 +20,7 @@ import locations
 import measure
 import new_streams
 import page
+import queues
 import steady
 import store_requests
 import train
@@ -42,6 +43,7 @@ BENCHMARKS = [
     churn.BENCHMARK,
     steady.BENCHMARK,
     watches.BENCHMARK,
+    queues.BENCHMARK,
     locations.BENCHMARK,
     frontends.BENCHMARK,
     counts.BENCHMARK,

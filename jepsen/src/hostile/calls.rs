@@ -24,6 +24,8 @@ pub(super) const QUIET: &str = "quiet";
 pub(super) const SINK: &str = "sink";
 /// A watch of [`SINK`].
 pub(super) const WATCH: &str = "watch";
+/// A queue without work.
+pub(super) const QUEUE: &str = "queue";
 
 pub(super) const JSON: &str = "application/json";
 const S2S: &str = "s2s/proto";
@@ -172,6 +174,23 @@ pub(super) fn tail() -> Request {
 
 pub(super) fn watched() -> Request {
     Request::get(format!("/v1/streams/{WATCH}/watched")).header("s2-basin", BASIN)
+}
+
+pub(super) fn queued() -> Request {
+    Request::get(format!("/v1/streams/{QUEUE}/watched")).header("s2-basin", BASIN)
+}
+
+pub(super) fn claim(wait: u32) -> Request {
+    of_queue("claim", format!(r#"{{"wait":{wait}}}"#))
+}
+
+/// Its lease was never granted.
+pub(super) fn ack() -> Request {
+    of_queue("ack", format!(r#"{{"lease":"{}","next":1}}"#, "A".repeat(32)))
+}
+
+fn of_queue(action: &str, body: String) -> Request {
+    Request::post(format!("/v1/streams/{QUEUE}/{action}"), JSON, body).header("s2-basin", BASIN)
 }
 
 /// A health watch, which needs no token and never ends.

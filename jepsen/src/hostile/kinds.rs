@@ -277,6 +277,11 @@ fn floods() -> Vec<Kind> {
             calls::long_header(),
         ),
         Kind::flooding("flood-watched", Token::Reader, Wire::Http2, calls::watched()).requests(8),
+        Kind::flooding("flood-queued", Token::Reader, Wire::Http2, calls::queued()).requests(8),
+        Kind::flooding("flood-claims", Token::Writer, Wire::Http2, calls::claim(0))
+            .requests(16)
+            .proof(Proof::Success),
+        Kind::flooding("flood-acks", Token::Writer, Wire::Http2, calls::ack()).requests(16),
         upload("flood-long-scope", Wire::Http1, calls::long_scope()),
         upload("flood-compressed-http1", Wire::Http1, gzip),
         upload("flood-compressed-http2", Wire::Http2, zstd).requests(4),
@@ -335,6 +340,7 @@ fn idlers() -> Vec<Kind> {
             Wire::Http2,
             calls::health_watch(),
         )),
+        idle("idle-claims", Token::Writer, Wire::Http2, calls::claim(55)).proof(Proof::Sent),
         idle(
             "idle-append-s2s-http1",
             Token::Writer,

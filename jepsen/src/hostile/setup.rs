@@ -125,6 +125,7 @@ async fn populate(node: SocketAddr, root: &str) -> anyhow::Result<Secrets> {
     team.stream(calls::WATCH)?
         .create_watch(calls::SINK, StreamConfig::default())
         .await?;
+    team.queue(calls::QUEUE)?.create("nothing").await?;
     let all = [
         "read",
         "check-tail",

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::StreamExt;
-use millrace_client::{Basin, Batch, Client, StreamConfig, WatchUpdate};
+use millrace_client::{Basin, Batch, ClaimOptions, Client, StreamConfig, WatchUpdate};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -68,6 +68,9 @@ impl Tenant {
             });
             tenant.spawn(format!("a watch at node {number}"), move |steps| {
                 append_and_watch(steps, node, token, format!("watched-{number}"))
+            });
+            tenant.spawn(format!("a queue at node {number}"), move |steps| {
+                append_and_work(steps, node, token, format!("queued-{number}"))
             });
             tenant.spawn(format!("revocations at node {number}"), move |steps| {
                 issue_and_revoke(steps, node, next, token, number)
@@ -244,6 +247,35 @@ async fn append_and_watch(
                     other => bail!("the watch has lost events: {other:?}"),
                 }
             }
+        };
+        steps.take(step).await?;
+    }
+    Ok(())
+}
+
+/// Every append must be delivered once.
+async fn append_and_work(
+    steps: Steps,
+    node: SocketAddr,
+    token: &'static str,
+    name: String,
+) -> anyhow::Result<()> {
+    let basin = basin_at(node, token, BASIN)?;
+    let (stream, queue) = (basin.stream(&name)?, basin.queue(format!("queue-of-{name}"))?);
+    stream.ensure(StreamConfig::default()).await?;
+    queue.create(name.as_str()).await?;
+    while steps.go_on().await {
+        let step = async {
+            let tail = stream.append(Batch::new(["x"])?).await?.end.seq_num;
+            let job = queue
+                .claim(ClaimOptions::default().wait(STEP_TIMEOUT))
+                .await?
+                .context("the queue has no job")?;
+            ensure!(
+                (job.records.len(), job.next) == (1, tail),
+                "the queue has a wrong job: {job:?}"
+            );
+            Ok(queue.ack(&job.lease, job.next).await?)
         };
         steps.take(step).await?;
     }

@@ -1,25 +1,29 @@
 //! Misbehavior that takes several steps. It runs on nodes with little `memory`, which their heaps must not exceed.
 
 mod followers;
+mod queues;
 mod watches;
 
 use std::net::SocketAddr;
 
-use futures::FutureExt;
+use anyhow::bail;
 use futures::future::BoxFuture;
-use serde_json::Value;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
 
 use super::calls::{BASIN, JSON};
 use super::request::Request;
 
 pub(super) const MEMORY_MIB: u64 = 128;
+const AT_ONCE: usize = 32;
 
 /// An error is a finding.
 pub(super) type Script = fn(Team) -> BoxFuture<'static, anyhow::Result<()>>;
 
-pub(super) const SCRIPTS: [(&str, Script); 2] = [
+pub(super) const SCRIPTS: [(&str, Script); 3] = [
     ("followers", |team| followers::run(team).boxed()),
     ("watches", |team| watches::run(team).boxed()),
+    ("queues", |team| queues::run(team).boxed()),
 ];
 
 /// The arguments of the nodes. Without timed flushes, an outbox cannot make up for the tenant's prompt events.
@@ -28,6 +32,17 @@ pub(super) fn flags() -> Vec<String> {
         format!("--memory={MEMORY_MIB}MiB"),
         "--flush-interval=10m".to_owned(),
     ]
+}
+
+async fn each<F: Future<Output = anyhow::Result<()>>>(
+    count: usize,
+    step: impl Fn(usize) -> F,
+) -> anyhow::Result<()> {
+    stream::iter(0..count)
+        .map(step)
+        .buffer_unordered(AT_ONCE)
+        .try_collect()
+        .await
 }
 
 /// A token in the basin of the misbehaving clients, at one node. A script gets the root token, and issues its own.
@@ -57,6 +72,20 @@ impl Team {
         self.request("POST", path, &body).call(self.node).await
     }
 
+    /// Creates a `watch` or a `queue`. Returns `false` if a limit refuses it.
+    async fn create(&self, kind: &str, name: &str, prefix: &str) -> anyhow::Result<bool> {
+        let request = self.request(
+            "POST",
+            "/v1/streams",
+            &json!({"stream": name, kind: {"prefix": prefix}}),
+        );
+        match request.exchange(self.node).await? {
+            (status, _) if status == "201" => Ok(true),
+            (_, body) if body.contains("quota_exhausted") => Ok(false),
+            (status, body) => bail!("creating a {kind} failed: {status} {body}"),
+        }
+    }
+
     /// Issues a token that may do anything with the streams of this prefix.
     async fn scoped(&self, prefix: &str) -> anyhow::Result<Self> {
         let ops = [
@@ -66,6 +95,7 @@ impl Team {
             "create-stream",
             "delete-stream",
             "list-streams",
+            "reconfigure-stream",
         ];
         let id = format!("scope-{}-{}", &prefix[..1], prefix.len());
         let token = super::setup::issue(self.node, &self.token, &id, (BASIN, prefix), &ops).await?;

@@ -5,25 +5,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use futures::{StreamExt, TryStreamExt, stream};
+use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::Team;
+use super::{Team, each};
 use crate::hostile::calls::records;
 
 const USER: &str = "users/x/";
 /// Each has all the watches that may cover it.
 const GROUPS: usize = 64;
 const STREAMS: usize = 2048;
-const AT_ONCE: usize = 32;
 const DRAINS_WITHIN: Duration = Duration::from_secs(300);
 
 pub async fn run(operator: Team) -> anyhow::Result<()> {
     let (backend, user) = (operator.scoped("users/").await?, operator.scoped(USER).await?);
     ensure!(
-        watch(&operator, "users-inbox", "users/").await?,
+        operator.create("watch", "users-inbox", "users/").await?,
         "the operator got no watch"
     );
     let first = position(&operator).await?;
@@ -31,13 +29,13 @@ pub async fn run(operator: Team) -> anyhow::Result<()> {
     // The prefixes have many lengths, and the refusals are part of the load.
     each(GROUPS * 10, async |number| {
         let prefix = group(number % GROUPS);
-        watch(&user, &format!("{USER}watch-{number}"), &prefix)
+        user.create("watch", &format!("{USER}watch-{number}"), &prefix)
             .await
             .map(drop)
     })
     .await?;
     ensure!(
-        watch(&backend, "users/inbox", "users/").await?,
+        backend.create("watch", "users/inbox", "users/").await?,
         "a user has taken the backend's watches"
     );
 
@@ -46,7 +44,9 @@ pub async fn run(operator: Team) -> anyhow::Result<()> {
         let append = json!({"records": [{"body": "x"}]});
         user.post(&records(&in_path(&name(number))), append).await?;
         // A prefix that contains all the others.
-        watch(&user, &format!("{USER}refused"), USER).await.map(drop)
+        user.create("watch", &format!("{USER}refused"), USER)
+            .await
+            .map(drop)
     })
     .await?;
     // These flush all channels.
@@ -87,17 +87,6 @@ pub async fn run(operator: Team) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn each<F: Future<Output = anyhow::Result<()>>>(
-    count: usize,
-    step: impl Fn(usize) -> F,
-) -> anyhow::Result<()> {
-    stream::iter(0..count)
-        .map(step)
-        .buffer_unordered(AT_ONCE)
-        .try_collect()
-        .await
-}
-
 fn group(number: usize) -> String {
     format!("{USER}{}/", "g".repeat(number + 1))
 }
@@ -109,20 +98,6 @@ fn name(number: usize) -> String {
 
 fn in_path(name: &str) -> String {
     name.replace('/', "%2F").replace('\u{1}', "%01")
-}
-
-/// Returns `false` if a limit refuses it.
-async fn watch(team: &Team, name: &str, prefix: &str) -> anyhow::Result<bool> {
-    let request = team.request(
-        "POST",
-        "/v1/streams",
-        &json!({"stream": name, "watch": {"prefix": prefix}}),
-    );
-    match request.exchange(team.node).await? {
-        (status, _) if status == "201" => Ok(true),
-        (_, body) if body.contains("quota_exhausted") => Ok(false),
-        (status, body) => bail!("creating a watch failed: {status} {body}"),
-    }
 }
 
 /// The epoch and the tail of the operator's watch.
