@@ -4,14 +4,23 @@ import { HttpError } from "./http-error.js";
 import { Writer } from "./writer.js";
 
 export const PREFIX = "chats/";
-/** A watch does not report itself, so it can share the prefix and the token. */
+export const QUESTIONS = `${PREFIX}questions/`;
+/** These two share the prefix, so that one token covers everything. */
 export const WATCH = `${PREFIX}watch`;
+export const QUEUE = `${PREFIX}jobs`;
 
 /**
  * A chat's ID grants access to it, and the watch shows stream names to every visitor. So a name holds only a hash.
  * @param {string} chat
  */
-const streamOf = (chat) => PREFIX + createHash("sha256").update(chat).digest("hex");
+const streamOf = (chat) => QUESTIONS + createHash("sha256").update(chat).digest("hex");
+
+/**
+ * Answers are outside the queue's prefix, so that they cause no jobs.
+ * @param {string} questions The chat's stream.
+ * @param {string} answer
+ */
+export const answerOf = (questions, answer) => `${PREFIX}answers/${questions.slice(QUESTIONS.length)}/${answer}`;
 
 /** A chat is a stream of questions. Each answer has a stream of its own, which is closed when the answer ends. */
 export class Chats {
@@ -31,7 +40,7 @@ export class Chats {
    * @returns {Promise<import("./public/follow.js").Link>}
    */
   async link(chat, answer) {
-    const stream = answer ? `${streamOf(chat)}/${answer}` : streamOf(chat);
+    const stream = answer ? answerOf(streamOf(chat), answer) : streamOf(chat);
     await this.cluster.open(stream);
     return { urls: await this.cluster.readLink(stream, this.linkSeconds) };
   }
@@ -46,7 +55,7 @@ export class Chats {
   }
 
   /**
-   * Stores a question. The worker learns of it through the watch.
+   * Stores a question. The queue hands it to a worker.
    * @param {string} chat
    * @param {string} text
    */
@@ -56,7 +65,7 @@ export class Chats {
     // The position is taken before the check, so only one of two concurrent questions is stored.
     const writer = new Writer(this.cluster, stream, await this.cluster.open(stream));
     const previous = await this.cluster.lastRecord(stream);
-    if (previous && !(await this.cluster.isClosed(`${stream}/${JSON.parse(previous.body).answer}`))) throw busy;
+    if (previous && !(await this.cluster.isClosed(answerOf(stream, JSON.parse(previous.body).answer)))) throw busy;
     await writer.append({ type: "question", text, answer: randomUUID() }).catch((error) => {
       throw error instanceof SeqNumMismatchError ? busy : error;
     });

@@ -115,16 +115,27 @@ export class Cluster {
   }
 
   /**
+   * @param {"watch" | "queue"} kind
    * @param {string} stream
    * @param {string} prefix
    */
-  async createWatch(stream, prefix) {
-    await this.#fetch("streams", { stream, watch: { prefix } }).catch(ignoreExisting);
-    // A server without watches creates a plain stream, and may have done so at an earlier start.
+  async create(kind, stream, prefix) {
+    await this.#fetch("streams", { stream, [kind]: { prefix } }).catch(ignoreExisting);
+    // A server without this kind creates a plain stream, and may have done so at an earlier start.
     const { streams } = await this.#fetch(`streams?${new URLSearchParams({ prefix: stream, limit: "1" })}`);
-    if (streams[0]?.watch?.prefix !== prefix) {
-      throw new Error(`${stream} is not a watch of ${prefix}; delete it, and use a server that supports watches`);
+    if (streams[0]?.[kind]?.prefix !== prefix) {
+      throw new Error(`${stream} is not a ${kind} of ${prefix}; delete it, and use a server that supports this`);
     }
+  }
+
+  /**
+   * Sends a worker's request. Resolves to undefined if the response is empty.
+   * @param {string} queue
+   * @param {string} action
+   * @param {object} body
+   */
+  queue(queue, action, body) {
+    return this.#fetch(`streams/${encodeURIComponent(queue)}/${action}`, body);
   }
 
   /**
@@ -149,7 +160,7 @@ export class Cluster {
         body: JSON.stringify(body),
         signal,
       });
-      if (response.ok) return response.json();
+      if (response.ok) return response.status === 204 ? undefined : response.json();
       const { code, message = response.statusText } = await response.json().catch(() => ({}));
       throw new S2Error({ status: response.status, code, message });
     });

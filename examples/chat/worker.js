@@ -1,79 +1,68 @@
+import { setTimeout as sleep } from "node:timers/promises";
 import { writeAnswer } from "./answer.js";
-import { followWatch } from "./public/watch.js";
+import { answerOf, QUEUE } from "./chats.js";
 import { closeAbandoned, Writer } from "./writer.js";
 
+/** @import { TextGenerator } from "./answer.js" */
+/** @import { Cluster } from "./cluster.js" */
+/** @typedef {{ stream: string, records: { body: string }[], lease: string, next: number }} Job */
+
 const MAX_OPEN_ANSWERS = 100;
-const RETRY_MS = 5000;
 
 /**
- * Answers the questions that the watch reports. It needs no checkpoints: a chat has at most one unanswered question, and
- * the answer's stream shows how far it got. Run only one, because it takes another worker's answer for an abandoned one.
+ * Answers the questions that the queue delivers. Any number of backends can run this.
+ * @param {Cluster} cluster
+ * @param {TextGenerator} generate
+ * @param {number} leaseSeconds
  */
-export class Worker {
-  /** @type {Set<string>} Chats that may have a new question, oldest first. */
-  #pending = new Set();
-  /** @type {Set<string>} */
-  #active = new Set();
-
-  /**
-   * @param {import("./cluster.js").Cluster} cluster
-   * @param {import("./answer.js").TextGenerator} generate
-   */
-  constructor(cluster, generate) {
-    this.cluster = cluster;
-    this.generate = generate;
-  }
-
-  /** @param {string} watch */
-  run(watch) {
-    return followWatch({
-      getPage: (query) => this.cluster.watched(watch, query),
-      getLink: async () => ({ urls: await this.cluster.readLink(watch, 86_400) }),
-      onState: ({ stream, tail, deleted }) => {
-        const [, , answer] = stream.split("/");
-        if (!answer && tail > 0 && !deleted) this.#enqueue(stream);
-      },
-      onStatus: (connected, text) => connected || console.warn(`The worker lost its watch. ${text}`),
+export async function work(cluster, generate, leaseSeconds) {
+  /** @type {(action: string, body: object) => Promise<Job | undefined>} */
+  const post = (action, body) =>
+    cluster.queue(QUEUE, action, body).catch((error) => {
+      console.error(`Failed to ${action}: ${error}`);
+      return sleep(1000, undefined);
     });
+
+  /** @param {Job} job */
+  async function handle({ stream, records, lease, next }) {
+    const timer = setInterval(() => post("extend", { lease, lease_secs: leaseSeconds }), (leaseSeconds * 1000) / 6);
+    const [action, body] = await answerAll(cluster, generate, stream, records).then(
+      () => /** @type {const} */ (["ack", { lease, next }]),
+      (error) => /** @type {const} */ (["fail", { lease, error: String(error) }]),
+    );
+    clearInterval(timer);
+    await post(action, body);
   }
 
-  /** @param {string} chat */
-  #enqueue(chat) {
-    this.#pending.add(chat);
-    this.#startPending();
+  const open = new Set();
+  for (;;) {
+    if (open.size >= MAX_OPEN_ANSWERS) await Promise.race(open);
+    const job = await post("claim", { wait: 5, lease_secs: leaseSeconds });
+    if (!job) continue;
+    const done = handle(job).finally(() => open.delete(done));
+    open.add(done);
   }
+}
 
-  #startPending() {
-    for (const chat of this.#pending) {
-      if (this.#active.size >= MAX_OPEN_ANSWERS) return;
-      if (this.#active.has(chat)) continue;
-      this.#pending.delete(chat);
-      this.#active.add(chat);
-      this.#answer(chat)
-        .catch((error) => {
-          console.error(`Failed to handle ${chat}, retrying: ${error}`);
-          setTimeout(() => this.#enqueue(chat), RETRY_MS);
-        })
-        .finally(() => {
-          this.#active.delete(chat);
-          this.#startPending();
-        });
+/**
+ * @param {Cluster} cluster
+ * @param {TextGenerator} generate
+ * @param {string} chat
+ * @param {Job["records"]} questions
+ */
+async function answerAll(cluster, generate, chat, questions) {
+  for (const question of questions) {
+    const { text, answer } = JSON.parse(question.body);
+    const stream = answerOf(chat, answer);
+    // If it has records, an earlier worker has finished it or has died.
+    if ((await cluster.open(stream)) === 0) {
+      try {
+        await writeAnswer(new Writer(cluster, stream, 0), generate, text);
+        continue;
+      } catch (error) {
+        console.error(`Failed to write an answer: ${error}`);
+      }
     }
-  }
-
-  /** @param {string} chat */
-  async #answer(chat) {
-    const record = await this.cluster.lastRecord(chat);
-    if (!record) return;
-    const { text, answer } = JSON.parse(record.body);
-    const stream = `${chat}/${answer}`;
-    // The answer is complete, or a crash has interrupted it.
-    if ((await this.cluster.open(stream)) > 0) return closeAbandoned(this.cluster, stream);
-    try {
-      await writeAnswer(new Writer(this.cluster, stream, 0), this.generate, text);
-    } catch (error) {
-      console.error(`Failed to write an answer: ${error}`);
-      await closeAbandoned(this.cluster, stream);
-    }
+    await closeAbandoned(cluster, stream);
   }
 }

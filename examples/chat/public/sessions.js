@@ -16,7 +16,7 @@ followWatch({
     list.replaceChildren();
   },
   onState({ stream, tag, tail, closed, deleted }) {
-    const [, chat = "", answer] = stream.split("/");
+    const [, , chat = "", answer] = stream.split("/");
     const key = `${stream} ${tag}`;
     const known = answers.get(key);
     if (!answer || known === null) return;

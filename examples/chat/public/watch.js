@@ -1,4 +1,4 @@
-// Follows a watch by long polling, one request at a time. Both the worker and the list of sessions use it.
+// Follows a watch by long polling, one request at a time.
 
 /** @typedef {{ stream: string, tag: string, tail: number, closed: boolean, deleted: boolean }} State */
 /** @typedef {{ epoch: string, next_seq_num: number, streams: State[], next_start_after: string | null }} Page */

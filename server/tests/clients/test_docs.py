@@ -279,7 +279,7 @@ class DocsTest(unittest.TestCase):
         if subprocess.run([*isolated, "ip", "link"], check=False, capture_output=True).returncode:
             self.skipTest("needs user namespaces and iproute2")
         s3_server = Path(subprocess.check_output([ROOT / "dev/scripts/s3-server.sh", "path"], text=True).strip())
-        _, follow, bucket, cluster, failover = (block.code for block in blocks((ROOT / "README.md").read_text()))
+        _, follow, _, bucket, cluster, failover = (block.code for block in blocks((ROOT / "README.md").read_text()))
         # The S3 server names sockets in /tmp after its port, which must therefore be unique even in this network.
         bucket = bucket.replace("8333", str(28000 + os.getpid() % 1000 * 4))
         steps = """ip link set lo up

@@ -71,6 +71,7 @@ export const test = base.extend({
       MODEL_PORT: String(model.address().port),
     };
     const backend = new ServerProcess(process.execPath, [MAIN], defaults);
+    const second = new ServerProcess(process.execPath, [MAIN], { ...defaults, PORT: "0" });
     const errors = [];
     page.on("pageerror", (error) => errors.push(error));
 
@@ -85,10 +86,11 @@ export const test = base.extend({
 
     await use({
       backend,
+      second,
       basin,
       id,
       nextAnswer,
-      stream: () => `chats/${createHash("sha256").update(id()).digest("hex")}`,
+      stream: () => `chats/questions/${createHash("sha256").update(id()).digest("hex")}`,
       /** Asks without a page, and returns the status. */
       async post(chat) {
         const request = { method: "POST", body: '{"text": "Why?"}', headers: { "content-type": "application/json" } };
@@ -112,9 +114,9 @@ export const test = base.extend({
       },
     });
 
-    await backend.kill();
+    await Promise.all([backend.kill(), second.kill()]);
     model.close();
-    await keepLogs("backend", [backend]);
+    await keepLogs("backend", [backend, second]);
     expect(errors).toEqual([]);
   },
 });

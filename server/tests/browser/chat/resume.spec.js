@@ -33,7 +33,7 @@ test("an answer survives the loss of the node in use", async ({ chat, page, clus
   });
   await answer.finishOn(page);
   await expect(page.getByRole("status")).not.toHaveText(status);
-  // The worker was following its watch on the same node.
+  // The worker was claiming on the same node.
   await (await chat.ask()).finishOn(page);
 });
 
@@ -81,7 +81,7 @@ test("appends of unknown outcome are stored exactly once", async ({ chat, page, 
 test("a writer does not take another writer's record for its own @slow", async ({ chat, api, page }) => {
   await chat.open();
   const answer = await chat.ask();
-  const { streams } = await api.request("GET", `/v1/streams?prefix=${chat.stream()}/`, { basin: chat.basin });
+  const { streams } = await api.request("GET", "/v1/streams?prefix=chats/answers/", { basin: chat.basin });
   await api.append(chat.basin, streams[0].name, [JSON.stringify({ type: "text", text: "same" })]);
   answer.say("same");
   answer.socket.end();
@@ -114,7 +114,7 @@ test("a restarted worker closes a partial answer, and answers a waiting question
   page,
   api,
 }) => {
-  await chat.open();
+  await chat.open({ CHAT_LEASE_SECONDS: "6" });
   const partial = await chat.ask();
   const ended = page.locator(".answer[aria-busy=false], .failure");
   await chat.backend.kill();
@@ -128,6 +128,20 @@ test("a restarted worker closes a partial answer, and answers a waiting question
   await answer.finishOn(page);
   await page.reload();
   await expect(ended).toHaveText([partial.text, /interrupted/, answer.text]);
+});
+
+test("a second backend interrupts no answer, and takes over from a dead one @slow", async ({ chat, page }) => {
+  await chat.open({ CHAT_LEASE_SECONDS: "6" });
+  const answer = await chat.ask();
+  await chat.second.start();
+  // The answer outlasts its first lease.
+  await answer.during(() => page.waitForTimeout(7000));
+  await answer.expectOn(page);
+  await expect(page.locator(".failure")).toHaveCount(0);
+  await chat.backend.kill();
+  await expect(page.locator(".answer[aria-busy=false], .failure")).toHaveText([answer.text, /interrupted/]);
+  await page.goto(`${chat.second.url}/?chat=${chat.id()}`);
+  await (await chat.ask()).finishOn(page);
 });
 
 test("an open page continues after its stream is recreated @slow", async ({ chat, page, standalone }) => {

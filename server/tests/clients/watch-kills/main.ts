@@ -1,16 +1,16 @@
-// Two workers of examples/recipes/workers.py handle every record once while they and the three nodes are killed.
+// Four workers of examples/queue handle every record in order, while they and the three nodes are killed and suspended.
 //
-//   make watch-kills ARGS="--streams 100000 --writers 1000 --kills 10"
+//   make watch-kills ARGS="--streams 100000 --writers 1000 --kills 20"
 //
-// Each round writes its share of the streams, and kills one node and one worker halfway. The other worker finished its
-// only list before the round, so it depends on events alone. It must catch up before the next round restarts it.
+// Each round writes its share of the streams, and kills or suspends one node and one worker halfway. Ten streams always
+// fail. A consumer of a watch lists once, and must learn of all records from events.
 
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
+import { openSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { DatabaseSync } from "node:sqlite";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
+import { followWatch } from "../../../../examples/chat/public/watch.js";
 import { Cell } from "../../browser/support/cell.js";
 import { ServerProcess } from "../../browser/support/process.js";
 import { append, BASIN, recordBody } from "./writer.ts";
@@ -18,14 +18,18 @@ import { append, BASIN, recordBody } from "./writer.ts";
 /** Long enough for a failover and a flush, so that no stream expires unread. */
 const TTL_SECONDS = 90;
 const STALL_SECONDS = 90;
-/** Longer than a lease, so that the other nodes take over. */
+/** Longer than a node's lease, so that the other nodes take over. */
 const DOWN_MS = 4000;
+const LEASE_SECONDS = 10;
+/** Streams that each worker handles at once. */
+const CONCURRENCY = 32;
+const FAILING = Array.from({ length: 10 }, (_, number) => `s/failing/${number}`);
 
 const { values } = parseArgs({
   options: {
     streams: { type: "string", default: "100000" },
     writers: { type: "string", default: "1000" },
-    kills: { type: "string", default: "10" },
+    kills: { type: "string", default: "20" },
   },
 });
 const [streams, writers, kills] = [Number(values.streams), Number(values.writers), Number(values.kills)];
@@ -33,28 +37,68 @@ for (const [name, value] of Object.entries(values)) assert.match(value, /^[1-9]\
 assert.ok(streams >= 100 * kills, "--streams must be at least 100 times --kills");
 
 const cell = new Cell();
-const database = join(cell.directory, "results.db");
-const db = new DatabaseSync(database, { timeout: 60_000 });
+const results = join(cell.directory, "results.txt");
+const resultsFile = openSync(results, "a+");
 const workers: ServerProcess[] = [];
-/** The number of acknowledged records, by stream and in all. */
-const tails = new Map<string, number>();
-let written = 0;
+/** The number of records by stream: acknowledged to the writer, handled, and reported by the watch. */
+const [tails, handled, reported] = [new Map<string, number>(), new Map<string, number>(), new Map<string, number>()];
+let [written, repeats, lists, partial] = [0, 0, 0, ""];
 
 const report = (text: string): void => console.log(`${process.uptime().toFixed(0).padStart(4)} s  ${text}`);
-const handled = (): number => Number(db.prepare("SELECT max(rowid) AS count FROM results").get()?.count);
+const request = (method: string, path: string, body?: object, headers = {}) =>
+  cell.api.request(method, `/v1/streams${path}`, { basin: BASIN, body, headers });
 
 async function start(): Promise<void> {
-  db.exec("PRAGMA journal_mode = WAL; CREATE TABLE results (stream TEXT, body TEXT)");
   await cell.startCluster({ auth: false, args: ["--channels-in-use-min=3", "--housekeeping-interval=20s"] });
   await cell.api.createBasin({ create_stream_on_append: true }, BASIN);
-  const body = { stream: "inbox", watch: { prefix: "s/" } };
-  await cell.api.request("POST", "/v1/streams", { basin: BASIN, body, headers: { "s2-request-token": "inbox" } });
-  const env = { PYTHONPATH: join(import.meta.dirname, "../../../../examples/recipes") };
-  for (const index of ["0", "1"]) {
-    const args = ["-B", join(import.meta.dirname, "worker.py"), cell.url, BASIN, database, index];
-    workers.push(new ServerProcess(process.env.PYTHON ?? "python3", args, env));
+  await request("POST", "", { stream: "inbox", watch: { prefix: "s/" } }, { "s2-request-token": "inbox" });
+  const queue = { prefix: "s/", max_attempts: 5 };
+  await request("POST", "", { stream: "jobs", queue }, { "s2-request-token": "jobs" });
+  const { path } = await request("POST", "/inbox/read-links", { expires_in_secs: 86_400 });
+  followWatch({
+    getPage: (query) => request("GET", `/inbox/watched?${new URLSearchParams(query)}`),
+    getLink: async () => ({ urls: cell.nodes.map(({ url }) => url + path) }),
+    onReset: () => lists++,
+    onState: ({ stream, tail }) => reported.set(stream, Math.max(tail, reported.get(stream) ?? 0)),
+    onStatus: () => {},
+  });
+  const env = { PYTHONPATH: join(import.meta.dirname, "../../../../examples/queue"), PYTHONDONTWRITEBYTECODE: "1" };
+  for (let index = 0; index < 4; index++) {
+    const [program, file] =
+      index % 2 ? [process.env.PYTHON ?? "python3", "handler.py"] : [process.execPath, "handler.ts"];
+    const args = [
+      join(import.meta.dirname, file),
+      cell.nodes[index % 3]?.url,
+      BASIN,
+      results,
+      LEASE_SECONDS,
+      CONCURRENCY,
+    ];
+    workers.push(new ServerProcess(program, args.map(String), env));
   }
   await Promise.all(workers.map((worker) => worker.start()));
+  await Promise.all(FAILING.map((name) => append(cell, name, 0)));
+}
+
+/** Reads the new results. A record may be handled again, but never before the one in front of it. */
+function readResults(): void {
+  const lines = (partial + readFileSync(resultsFile, "utf8")).split("\n");
+  partial = lines.pop() ?? "";
+  for (const line of lines) {
+    const [name = "", , seqNum] = line.split(" ");
+    const next = handled.get(name) ?? 0;
+    assert.equal(line, `${name} ${recordBody(name, Number(seqNum))}`);
+    assert.ok(Number(seqNum) <= next, `${name}: record ${seqNum} is handled before record ${next}`);
+    if (Number(seqNum) === next) handled.set(name, next + 1);
+    else repeats++;
+  }
+}
+
+/** The number of acknowledged records that `counts` lacks. A watch may not report the last ones of an expired stream. */
+function missingIn(counts: Map<string, number>, prefix: string): number {
+  let missing = 0;
+  for (const [name, tail] of tails) if (name.startsWith(prefix)) missing += Math.max(0, tail - (counts.get(name) ?? 0));
+  return missing;
 }
 
 /** Gives a new stream two records, and an old one another. */
@@ -85,22 +129,29 @@ function namesOf(round: number): string[] {
 }
 
 async function runRound(round: number): Promise<void> {
-  const [node, worker] = [cell.nodes[round % 3], workers[round % 2]];
+  const [node, worker] = [cell.nodes[round % 3], workers[round % 4]];
   assert.ok(node && worker);
   const names = namesOf(round);
   const [unwritten, middle, halfway] = [names.values(), written + names.length, Promise.withResolvers<void>()];
   const writeAll = async () => {
     for (const name of unwritten) await write(name, () => written >= middle && halfway.resolve());
   };
-  const kill = async () => {
+  const suspends = round % 5 >= 3;
+  const disturb = async (process: ServerProcess, ms: number) => {
     await halfway.promise;
-    assertRunning();
-    await Promise.all([node.kill(), worker.kill()]);
-    await Promise.all([sleep(DOWN_MS).then(() => node.start()), worker.start()]);
+    assert.ok(process.running, `a process exited:\n${process.log.slice(-4000)}`);
+    await (suspends ? process.signal("SIGSTOP") : process.kill());
+    await sleep(ms);
+    await (suspends ? process.signal("SIGCONT") : process.start());
   };
-  await Promise.all([kill(), ...Array.from({ length: writers }, writeAll)]);
-  report(`round ${round + 1}: killed node ${(round % 3) + 1} and worker ${round % 2}; ${written} records written`);
-  await waitForZero("unhandled records", STALL_SECONDS, async () => written - handled());
+  const faults = [disturb(node, DOWN_MS), disturb(worker, suspends ? (LEASE_SECONDS + 2) * 1000 : 0)];
+  await Promise.all([...faults, ...Array.from({ length: writers }, writeAll)]);
+  const fault = `${suspends ? "suspended" : "killed"} node ${(round % 3) + 1} and worker ${round % 4}`;
+  report(`round ${round + 1}: ${fault}; ${written} records written`);
+  await waitForZero("unhandled records", STALL_SECONDS, async () => {
+    readResults();
+    return missingIn(handled, "s/");
+  });
   await cell.heal();
   report(`round ${round + 1}: all handled`);
 }
@@ -123,21 +174,22 @@ async function waitForZero(what: string, seconds: number, count: () => Promise<n
 
 /** A list neither renews a TTL nor deletes an expired stream. */
 async function countUnexpired(after = ""): Promise<number> {
-  const path = `/v1/streams/inbox/watched?prefix=s/expiring/&start_after=${after}`;
-  const page = await cell.api.request("GET", path, { basin: BASIN });
+  const page = await request("GET", `/inbox/watched?prefix=s/expiring/&start_after=${after}`);
   return page.streams.length + (page.next_start_after ? await countUnexpired(page.next_start_after) : 0);
 }
 
-function verifyResults(): void {
-  const counts = new Map<string, number>();
-  const rows = db.prepare("SELECT stream, body FROM results ORDER BY rowid").all();
-  for (const { stream, body } of rows) {
-    const seqNum = counts.get(String(stream)) ?? 0;
-    assert.equal(body, recordBody(String(stream), seqNum));
-    counts.set(String(stream), seqNum + 1);
-  }
-  for (const [name, tail] of tails) assert.equal(counts.get(name), tail, `wrong number of results for ${name}`);
-  assert.equal(counts.size, streams);
+async function verifyEnd(): Promise<void> {
+  await waitForZero("streams with work", STALL_SECONDS, async () => {
+    const { counts } = await request("GET", "/jobs/watched?limit=1");
+    return counts.ready + counts.leased + counts.delayed;
+  });
+  const parked: { stream: string }[] = (await request("GET", "/jobs/watched?state=parked")).streams;
+  assert.deepEqual(parked.map(({ stream }) => stream).sort(), FAILING);
+  readResults();
+  assert.deepEqual(handled, tails);
+  assert.equal(handled.size, streams);
+  await waitForZero("unreported records", STALL_SECONDS, async () => missingIn(reported, "s/kept/"));
+  assert.equal(lists, 1, "the watch has lost events or changed its epoch");
 }
 
 /** User and system time of this process, and of the children that have ended. */
@@ -152,8 +204,8 @@ try {
   await start();
   for (let round = 0; round < kills; round++) await runRound(round);
   await waitForZero("idle streams with a TTL", TTL_SECONDS + 180, countUnexpired);
+  await verifyEnd();
   await Promise.all(workers.map((worker) => worker.kill()));
-  verifyResults();
 } catch (error) {
   for (const [kind, group] of Object.entries({ node: cell.nodes, worker: workers })) {
     writeFileSync(join(cell.directory, `${kind}s.log`), group.map(({ log }) => log).join("\n---\n"));
@@ -163,5 +215,8 @@ try {
 }
 await cell.stop();
 const expired = [...tails.keys()].filter((name) => name.startsWith("s/expiring/")).length;
-report(`passed: ${written} records of ${streams} streams handled once and in order; ${expired} idle streams expired`);
+report(`passed: ${written} records of ${streams} streams handled in order, ${repeats} of them again`);
+report(`${FAILING.length} failing streams are parked, and ${expired} idle streams expired`);
 report(`${((1000 * cpuSeconds()) / streams).toFixed(1)} CPU seconds per 1,000 streams, for all processes`);
+// The consumer of the watch never ends.
+process.exit(0);

@@ -1,0 +1,79 @@
+"""A queue's worker that extends its leases. It needs only the standard library. See docs/guides/queues.md."""
+
+import json
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from http.client import HTTPException
+from threading import Event, Thread
+from typing import Any
+from urllib.error import HTTPError
+from urllib.parse import quote
+from urllib.request import Request, urlopen
+
+Job = dict[str, Any]
+log = logging.getLogger(__name__)
+
+
+class RefusedError(Exception):
+    """The server has refused a request, or has not answered for as long as a lease."""
+
+
+@dataclass
+class Queue:
+    url: str
+    basin: str
+    name: str
+    token: str = "local"
+    lease_secs: int = 30
+
+    def work(self, handle: Callable[[Job], object]) -> None:
+        """Handles one job at a time, for ever. `job["lost"]` is set if the job may have gone to another worker."""
+        while True:
+            try:
+                if job := self.post("claim", wait=20, lease_secs=self.lease_secs):
+                    self.run(job, handle)
+            except RefusedError as error:
+                log.warning("%s", error)
+                time.sleep(1)
+
+    def run(self, job: Job, handle: Callable[[Job], object]) -> None:
+        done, job["lost"] = Event(), Event()
+
+        def extend() -> None:
+            try:
+                while not done.wait(self.lease_secs / 3):
+                    self.post("extend", lease=job["lease"], lease_secs=self.lease_secs)
+            except RefusedError:
+                job["lost"].set()
+
+        Thread(target=extend, daemon=True).start()
+        try:
+            handle(job)
+        except Exception as error:
+            log.exception("failed to handle %s", job["stream"])
+            self.post("fail", lease=job["lease"], error=repr(error)[:200])
+        else:
+            self.post("ack", lease=job["lease"], next=job["next"])
+        finally:
+            done.set()
+
+    def post(self, action: str, **body: Any) -> Any:
+        headers = {"authorization": f"Bearer {self.token}", "s2-basin": self.basin, "content-type": "application/json"}
+        url = f"{self.url}/v1/streams/{quote(self.name, safe='')}/{action}"
+        deadline = time.monotonic() + self.lease_secs
+        while True:
+            try:
+                with urlopen(
+                    Request(url, json.dumps(body).encode(), headers), timeout=body.get("wait", 0) + 10
+                ) as reply:
+                    return json.loads(reply.read() or "null")
+            except HTTPError as error:
+                with error:
+                    why, is_temporary = error.read().decode(), error.code >= 500 or error.code in (408, 429)
+            except (OSError, HTTPException) as error:
+                why, is_temporary = str(error), True
+            if not is_temporary or time.monotonic() > deadline:
+                raise RefusedError(f"failed to {action}: {why}")
+            time.sleep(0.5)

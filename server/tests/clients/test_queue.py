@@ -1,0 +1,67 @@
+"""The Python worker of examples/queue. `make clients` starts the node. queue.test.js has the same cases."""
+
+import asyncio
+import os
+import sys
+import time
+from pathlib import Path
+from threading import Event
+
+from test_recipes import HANG_SECONDS, RecipeCase, append
+from test_watch import http_client
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "examples/queue"))
+from worker import Queue
+
+
+class Stop(BaseException):
+    """Ends the worker's loop."""
+
+
+class WorkerTest(RecipeCase):
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.http = self.enterContext(http_client())
+        self.http.headers["s2-basin"] = self.basin.name
+        self.http.post("/v1/streams", json={"stream": "a/jobs", "queue": {"prefix": "events"}}).raise_for_status()
+        self.queue = Queue(os.environ["MILLRACE_URL"], self.basin.name, "a/jobs", os.environ["MILLRACE_TOKEN"], 6)
+        await append(self.stream, b"first")
+
+    def listed(self):
+        return self.http.get("/v1/streams/a%2Fjobs/watched").json()["streams"][0]
+
+    async def work(self, handle) -> None:
+        def until_stopped():
+            with self.assertRaises(Stop):
+                self.queue.work(handle)
+
+        await asyncio.wait_for(asyncio.to_thread(until_stopped), HANG_SECONDS)
+
+    async def test_failure_is_retried_and_a_long_handler_keeps_its_lease(self) -> None:
+        seen = []
+
+        def handle(job):
+            seen.append((job["attempt"], [record["body"] for record in job["records"]]))
+            if len(seen) == 1:
+                raise ValueError("no")
+            if len(seen) == 3:
+                raise Stop
+            time.sleep(7)
+            seen[-1] += (self.listed()["error"], self.queue.post("claim", wait=0))
+            self.http.post("/v1/streams/events/records", json={"records": [{"body": "second"}]})
+
+        with self.assertLogs("worker", "ERROR"):
+            await self.work(handle)
+        self.assertEqual(seen, [(1, ["first"]), (2, ["first"], "ValueError('no')", None), (1, ["second"])])
+
+    async def test_handler_learns_that_its_lease_is_lost(self) -> None:
+        lost = Event()
+
+        def handle(job):
+            self.http.delete("/v1/streams/events")
+            if job["lost"].wait(HANG_SECONDS):
+                lost.set()
+            raise Stop
+
+        await self.work(handle)
+        self.assertTrue(lost.is_set())
