@@ -2,7 +2,15 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-export type Queue = { url: string; basin: string; name: string; token?: string; leaseSecs?: number };
+export type Queue = {
+  url: string;
+  basin: string;
+  name: string;
+  token?: string;
+  leaseSecs?: number;
+  /** Use "base64" for headers and bodies that are not UTF-8. */
+  format?: "raw" | "base64";
+};
 export type Job = {
   stream: string;
   tag: string;
@@ -18,7 +26,7 @@ export type Handler = (job: Job, lost: AbortSignal) => Promise<void>;
 
 /** Handles one job at a time, for ever. */
 export async function work(options: Queue, handle: Handler): Promise<never> {
-  const queue = { token: "local", leaseSecs: 30, ...options };
+  const queue = { token: "local", leaseSecs: 30, format: "raw" as const, ...options };
   for (;;) {
     try {
       const claimed = await post(queue, "claim", { wait: 20, lease_secs: queue.leaseSecs });
@@ -50,18 +58,25 @@ async function run(queue: Required<Queue>, job: Job, handle: Handler): Promise<v
 /** Rejects if the server refuses the request, or has not answered for as long as a lease. */
 async function post(queue: Required<Queue>, action: string, body: Record<string, string | number>): Promise<string> {
   const deadline = Date.now() + queue.leaseSecs * 1000;
-  for (;;) {
-    const [status, text] = await fetch(`${queue.url}/v1/streams/${encodeURIComponent(queue.name)}/${action}`, {
+  const url = `${queue.url.replace(/\/+$/, "")}/v1/streams/${encodeURIComponent(queue.name)}/${action}`;
+  for (let attempt = 0; ; attempt++) {
+    const [status, text] = await fetch(url, {
       method: "POST",
-      headers: { authorization: `Bearer ${queue.token}`, "s2-basin": queue.basin, "content-type": "application/json" },
+      headers: {
+        authorization: `Bearer ${queue.token}`,
+        "s2-basin": queue.basin,
+        "s2-format": queue.format,
+        "content-type": "application/json",
+      },
       body: JSON.stringify(body),
       signal: AbortSignal.timeout((Number(body.wait ?? 0) + 10) * 1000),
     })
       .then(async (response) => [response.status, await response.text()] as const)
-      .catch((error) => [503, String(error)] as const);
+      .catch((error) => [503, String(error.cause ?? error)] as const);
     if (status < 300) return text;
     const isTemporary = status >= 500 || status === 408 || status === 429;
     if (!isTemporary || Date.now() > deadline) throw new Error(`failed to ${action}: ${text}`);
+    if (attempt === 0) console.warn(`failed to ${action} at ${queue.url}, retrying: ${text}`);
     await sleep(500);
   }
 }

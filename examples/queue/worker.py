@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from http.client import HTTPException
+from itertools import count
 from threading import Event, Thread
 from typing import Any
 from urllib.error import HTTPError
@@ -27,6 +28,7 @@ class Queue:
     name: str
     token: str = "local"
     lease_secs: int = 30
+    format: str = "raw"  # "base64" for headers and bodies that are not UTF-8
 
     def work(self, handle: Callable[[Job], object]) -> None:
         """Handles one job at a time, for ever. `job["lost"]` is set if the job may have gone to another worker."""
@@ -61,9 +63,10 @@ class Queue:
 
     def post(self, action: str, **body: Any) -> Any:
         headers = {"authorization": f"Bearer {self.token}", "s2-basin": self.basin, "content-type": "application/json"}
-        url = f"{self.url}/v1/streams/{quote(self.name, safe='')}/{action}"
+        headers["s2-format"] = self.format
+        url = f"{self.url.rstrip('/')}/v1/streams/{quote(self.name, safe='')}/{action}"
         deadline = time.monotonic() + self.lease_secs
-        while True:
+        for attempt in count():
             try:
                 with urlopen(
                     Request(url, json.dumps(body).encode(), headers), timeout=body.get("wait", 0) + 10
@@ -76,4 +79,6 @@ class Queue:
                 why, is_temporary = str(error), True
             if not is_temporary or time.monotonic() > deadline:
                 raise RefusedError(f"failed to {action}: {why}")
+            if attempt == 0:
+                log.warning("failed to %s at %s, retrying: %s", action, self.url, why)
             time.sleep(0.5)

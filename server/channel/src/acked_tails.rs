@@ -18,12 +18,13 @@ pub struct AckedTails {
 }
 
 impl AckedTails {
-    pub(crate) fn note(&self, queue: QueueKey, stream: StreamId, tail: SeqNum) {
+    pub fn note(&self, queue: QueueKey, stream: StreamId, tail: SeqNum) {
         let mut tails = self.tails.lock();
         if tails.is_empty() {
             self.arrived.notify_one();
         }
-        tails.insert((queue, stream), tail);
+        let known = tails.entry((queue, stream)).or_default();
+        *known = tail.max(*known);
     }
 
     /// The latest tails since the last call.

@@ -41,6 +41,8 @@ pub struct Copier {
     pub watches: Mutex<Vec<watches::Pending>>,
     pub target_has_queues: bool,
     pub queues: Mutex<Vec<queues::Pending>>,
+    /// The streams that this run opens. It is kept only if there are queues.
+    pub opened: Mutex<Option<HashSet<(BasinName, StreamName)>>>,
     pub selection: Selection,
     pub keys: Keys,
     pub console: Console,
@@ -100,6 +102,7 @@ impl Copier {
             watches: Mutex::default(),
             target_has_queues: false,
             queues: Mutex::default(),
+            opened: Mutex::default(),
             selection: Selection {
                 basins: args.basins.clone(),
                 excluded: args.exclude.clone(),

@@ -1,8 +1,10 @@
 //! Queues move during the cut-over. Each is created before the streams open, so that it misses no new record, and gets the
 //! source's positions afterwards.
 
+use std::collections::HashSet;
+
 use anyhow::Context;
-use millrace_api::json::{QueueSpec, SeekRefusal, SeekTarget, StreamConfig};
+use millrace_api::json::{QueueSpec, QueuedStream, SeekRefusal, SeekTarget, StreamConfig};
 use millrace_api::limits::SEEK_STREAMS_MAX;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_http_client::{Error, Result, StreamApi};
@@ -67,6 +69,7 @@ async fn exists(copier: &Copier, Pending { basin, name, spec }: &Pending) -> Res
 /// Creates the queues that the last comparison has found, and returns them.
 pub async fn create_pending(copier: &Copier) -> anyhow::Result<Vec<Pending>> {
     let pending = std::mem::take(&mut *copier.queues.lock());
+    *copier.opened.lock() = (!pending.is_empty()).then(HashSet::new);
     for queue in &pending {
         let created = copier.retry(|| create(copier, queue)).await;
         created.with_context(|| format!("failed to create the queue {}/{}", queue.basin, queue.name))?;
@@ -79,7 +82,8 @@ async fn create(copier: &Copier, queue: &Pending) -> Result<()> {
         return Ok(());
     }
     let Pending { basin, name, spec } = queue;
-    if is_cut_over(copier, basin).await? {
+    let is_in_use = copier.in_use.lock().contains(basin);
+    if !is_in_use && is_open(copier, basin).await? {
         return Err(Error::Permanent(
             "its basin is already open at the target, so it would miss records; pass --exclude, create it there, and \
              run `millrace seek --from-start`".to_owned(),
@@ -94,10 +98,10 @@ async fn create(copier: &Copier, queue: &Pending) -> Result<()> {
     }
 }
 
-/// Whether an earlier run has finished, so that workers may have gone on at the target.
-async fn is_cut_over(copier: &Copier, basin: &BasinName) -> Result<bool> {
+/// Whether clients use the basin at the target, because it was in use before or an earlier run has finished.
+async fn is_open(copier: &Copier, basin: &BasinName) -> Result<bool> {
     let is_in_use = copier.in_use.lock().contains(basin);
-    Ok(!is_in_use && !basins::hold(copier, basin).await?.importing)
+    Ok(is_in_use || !basins::hold(copier, basin).await?.importing)
 }
 
 /// Call it when the streams are open, and before their basins are released.
@@ -114,9 +118,14 @@ pub async fn transfer(copier: &Copier, queues: &[Pending]) -> anyhow::Result<()>
 }
 
 async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pending) -> Result<()> {
-    if copier.retry(|| is_cut_over(copier, basin)).await? {
-        return Ok(());
-    }
+    // Workers may have gone on with the streams that an earlier run has opened.
+    let is_open = copier.retry(|| is_open(copier, basin)).await?;
+    let moves = |stream: &StreamName| {
+        let is_new = |opened: &HashSet<_>| opened.contains(&(basin.clone(), stream.clone()));
+        copier.selection.has_stream(basin, stream)
+            && (!is_open || copier.opened.lock().as_ref().is_some_and(is_new))
+    };
+    let (mut left, mut example) = (0, None);
     let [source, target] = [&copier.source, &copier.target].map(|side| StreamApi::new(side, basin, name));
     let mut after = Some(String::new());
     while let Some(start) = after {
@@ -130,16 +139,21 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
             ));
         }
         // A listed tail may be too low if its owner is slow, so streams that look idle get their positions too.
-        let copied = page
-            .streams
-            .into_iter()
-            .filter(|it| copier.selection.has_stream(basin, &it.stream));
-        let targets: Vec<_> = copied
-            .map(|it| SeekTarget {
-                stream: it.stream,
-                next: Some(it.next),
-            })
-            .collect();
+        let mut targets = Vec::new();
+        for QueuedStream {
+            stream, next, tail, ..
+        } in page.streams
+        {
+            if moves(&stream) {
+                targets.push(SeekTarget {
+                    stream,
+                    next: Some(next),
+                });
+            } else if next < tail {
+                left += 1;
+                example.get_or_insert((stream, next));
+            }
+        }
         let refused = copier.retry(|| target.seek(&targets)).await?.refused;
         if let Some(refused) = refused.iter().find(|it| it.reason != SeekRefusal::NotFound) {
             let (stream, reason) = (&refused.stream, refused.reason.as_str());
@@ -151,6 +165,13 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
             .progress
             .rename(&format!("copying the positions of {basin}/{name}"));
         after = page.next_start_after;
+    }
+    if let Some((stream, next)) = example {
+        copier.progress.note(&format!(
+            "warning: the queue {basin}/{name} has unhandled records in {left} streams that this run did not open, such as \
+             {stream:?} from record {next}; unless an earlier run has copied their positions, set them at the target with \
+             `millrace seek`"
+        ));
     }
     Ok(())
 }

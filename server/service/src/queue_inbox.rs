@@ -92,7 +92,8 @@ impl Grant {
 impl Drop for Grant {
     fn drop(&mut self) {
         if let Some((inbox, queue)) = self.return_to.take() {
-            inbox.push(queue, Request::own(QueueChange::Release { lease: self.lease }));
+            let (lease, delay_ms) = (self.lease, 0);
+            inbox.push(queue, Request::own(QueueChange::Release { lease, delay_ms }));
         }
     }
 }

@@ -67,7 +67,11 @@ impl Command {
 }
 
 pub fn run(command: Command) -> ExitCode {
-    let target = command.target();
+    let (target, is_of_queue) = (
+        command.target(),
+        matches!(command, Command::Work(_) | Command::Seek(_)),
+    );
+    let option = if is_of_queue { " with --queue PREFIX" } else { "" };
     let Err(failure) = execute(command) else {
         return ExitCode::SUCCESS;
     };
@@ -81,7 +85,7 @@ pub fn run(command: Command) -> ExitCode {
             }
             (Some(ErrorCode::StreamNotFound), Some((connection, basin))) => {
                 format!(
-                    "; create it first, or check its name with {}",
+                    "; create it first{option}, or check its name with {}",
                     connection.command(&["list", &basin])
                 )
             }

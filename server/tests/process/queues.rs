@@ -3,7 +3,7 @@
 use anyhow::Result;
 use millrace_client::{ClaimOptions, Client, Job, Queue};
 use millrace_jepsen::live::process::{Process, Signal};
-use millrace_testkit::wait::eventually;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use serde_json::json;
 
 use crate::support::{Node, Ran, Scratch, Server, millrace, run};
@@ -119,10 +119,17 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
 
     let target = Node::local(dir, "copy").start().await?;
     let copy = ["copy", server.url(), target.url(), "--finish", "--quiet-for=0s"];
-    assert!(run(&mut millrace(&copy)).await.assert_ok().says("1 leased"));
-    assert_eq!(drain(&target, 2).await?, ["a", "b"]);
-    // A repeated cut-over does not move the positions back.
+    let first = run(millrace(&copy).args(["--exclude", "queued-basin/s2"]))
+        .await
+        .assert_ok();
+    assert!(
+        first.says("1 leased") && first.says("such as \"s2\" from record 0"),
+        "{first:?}"
+    );
+    assert_eq!(drain(&target, 1).await?, ["a"]);
+    // A later run moves only the position of the stream that it opens.
     run(&mut millrace(&copy)).await.assert_ok();
+    assert_eq!(drain(&target, 1).await?, ["b"]);
     append(&target, "s1", "c").await?;
     assert_eq!(drain(&target, 1).await?, ["c"]);
     Ok(())
@@ -137,7 +144,7 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
     at(&server, &create("t")).await.assert_fails("prefix");
     let script = r#"cat >> "$MILLRACE_JOB_STREAM"
         case $MILLRACE_JOB_STREAM in
-          s-bad) echo first >&2; printf 'it \033 broke\n' >&2; exit 3 ;;
+          s-bad) (sleep 600 & echo $! >> children) > /dev/null 2>&1; echo first >&2; printf 'it \033 broke\n' >&2; exit 3 ;;
           s-hang) sleep 600 ;;
           s-slow) while [ ! -e go ]; do sleep 0.1; done ;;
         esac"#;
@@ -201,6 +208,13 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
         .await
         .assert_fails("beyond its end");
     assert!(worker.terminate().await?.success());
+    for child in lines("children").lines() {
+        let state = || std::fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_default();
+        eventually("a failed program's child ends", async || {
+            !state().contains("(sleep) S")
+        })
+        .await;
+    }
 
     let mut worker = work("--timeout=1h", "second.log")?;
     append(&server, "s-slow", "one").await?;
@@ -223,5 +237,12 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
     ]))
     .await
     .assert_fails("failed to start");
+    assert_eq!(shown().await["counts"]["ready"], 4);
+    // It stops when nobody reads its output.
+    let mut piped = millrace(&["work", QUEUE, "--url", server.url(), "--", "true"])
+        .stdout(std::process::Stdio::piped())
+        .spawn()?;
+    drop(piped.stdout.take());
+    assert!(tokio::time::timeout(PATIENCE, piped.wait()).await??.success());
     Ok(())
 }

@@ -41,7 +41,7 @@ oneof! {
         Ack { lease, next } = Ack(queue_item::Ack),
         Extend { lease, lease_ms } = Extend(queue_item::Extend),
         Fail { lease, error } = Fail(queue_item::Fail),
-        Release { lease } = Release(queue_item::Release),
+        Release { lease, delay_ms } = Release(queue_item::Release),
         Seek { stream, next } = Seek(queue_item::Seek),
         Purge {} = Purge(queue_item::Purge),
     }

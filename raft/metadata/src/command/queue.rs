@@ -46,9 +46,10 @@ pub enum QueueChange {
         lease: Lease,
         error: String,
     },
-    /// Ends the lease without counting an attempt.
+    /// Ends the lease without counting an attempt. The stream is ready again after the delay.
     Release {
         lease: Lease,
+        delay_ms: u64,
     },
     /// Clears the attempts of a stream that is not leased. `None` keeps its position.
     Seek {

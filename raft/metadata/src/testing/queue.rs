@@ -32,7 +32,7 @@ pub fn changes() -> BoxedStrategy<Command> {
         2 => (lease(), 0u64..9).prop_map(|(lease, next)| QueueChange::Ack { lease, next }),
         1 => (lease(), 1u64..3000).prop_map(|(lease, lease_ms)| QueueChange::Extend { lease, lease_ms }),
         2 => lease().prop_map(|lease| QueueChange::Fail { lease, error: "no".into() }),
-        1 => lease().prop_map(|lease| QueueChange::Release { lease }),
+        1 => (lease(), 0u64..2).prop_map(|(lease, delay_ms)| QueueChange::Release { lease, delay_ms }),
         1 => (id(), proptest::option::of(0u64..9)).prop_map(|(stream, next)| QueueChange::Seek { stream, next }),
         1 => Just(QueueChange::Purge),
     ];
@@ -65,7 +65,7 @@ pub fn steer(view: View<'_>, command: &mut Command) {
         if let QueueChange::Ack { lease, .. }
         | QueueChange::Extend { lease, .. }
         | QueueChange::Fail { lease, .. }
-        | QueueChange::Release { lease } = change
+        | QueueChange::Release { lease, .. } = change
         {
             let mut rows = view.queue_rows(*queue, None, usize::MAX).unwrap().into_iter();
             let leased = rows.find(|(_, row)| row.state.is_leased_with(lease.nonce));

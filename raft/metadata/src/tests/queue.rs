@@ -170,7 +170,7 @@ fn only_the_current_lease_changes_a_stream() {
         extend(lease),
         QueueChange::Ack { lease, next: 9 },
         QueueChange::Fail { lease, error },
-        QueueChange::Release { lease },
+        QueueChange::Release { lease, delay_ms: 0 },
     ] {
         assert_eq!(
             (change(&mut model, 1901, stale), state(&model, 1)),

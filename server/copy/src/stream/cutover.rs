@@ -85,6 +85,9 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
     if imports {
         import::drop_expired(stream, tail, false).await?;
         stream.ensure_same_origin().await?;
+        if let Some(opened) = &mut *stream.copier.opened.lock() {
+            opened.insert((stream.basin.name.clone(), stream.name.clone()));
+        }
         let request = EndImportRequest {
             tail,
             fencing_token,

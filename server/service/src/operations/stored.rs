@@ -62,6 +62,8 @@ pub(super) enum Unread {
     /// They are somewhere else by now, or deleted. The owner of the stream knows.
     Moved,
     Failed(String),
+    /// The store refuses, or the metadata cannot be read. Nothing is lost.
+    Refused(String),
     /// The store does not answer, after several attempts. Nothing is lost.
     Unanswered(String),
     /// This node's metadata do not say yet where they are.
@@ -153,10 +155,12 @@ impl Frontend {
 
 impl From<reader::ReadError> for Unread {
     fn from(error: reader::ReadError) -> Self {
-        use reader::ReadError::{Gone, Missing, Store};
+        use reader::ReadError::{Gone, Metadata, Missing, Store};
         match error {
             Gone(_) | Missing(_) => Self::Moved,
             Store(error) if error.retryable() => Self::Unanswered(error.to_string()),
+            Store(millrace_wal::StoreError::Corrupt(_)) => Self::Failed(error.to_string()),
+            Store(_) | Metadata(_) => Self::Refused(error.to_string()),
             error => Self::Failed(error.to_string()),
         }
     }

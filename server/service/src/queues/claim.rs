@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
-use millrace_api::json::Claimed;
+use millrace_api::json::{Claimed, Lease};
 use millrace_api::limits::{CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
@@ -104,7 +104,7 @@ impl Queue<'_> {
         lease_ms: u64,
         options: ClaimOptions,
     ) -> Result<Option<Job>, ServiceError> {
-        let (granted_at, lease) = (Instant::now(), grant.lease);
+        let (mut renewed, lease) = (Instant::now(), grant.lease);
         let Some(stream) = self.frontend.metadata.stream(lease.stream)? else {
             return Ok(None);
         };
@@ -116,17 +116,14 @@ impl Queue<'_> {
                 )
                 .await;
         };
-        let job = match self.read(&stream, name, &grant, options).await {
+        let read = tokio::select! {
+            biased;
+            read = self.read(&stream, name, &grant, options) => read,
+            ended = self.keep_lease(lease, lease_ms, &mut renewed) => return ended.map(|()| None),
+        };
+        let job = match read {
             Ok(job) => job,
-            Err(error) if is_deleted(&error) => {
-                return self.end(grant, failure(lease, "the stream is deleted")).await;
-            }
-            // The stream is not to blame, so no attempt is counted.
-            Err(error) if !is_fault_of_stream(&error) => return Err(error),
-            Err(error) => {
-                self.end(grant, failure(lease, &error.to_string())).await?;
-                return Err(naming(&stream.name, error));
-            }
+            Err(error) => return self.end_unread(grant, &stream.name, error).await,
         };
         let Claimed {
             next,
@@ -138,14 +135,62 @@ impl Queue<'_> {
             return self.end(grant, QueueChange::Ack { lease, next }).await;
         }
         // The worker counts its lease from the response.
-        if granted_at.elapsed() > Duration::from_millis(lease_ms / 4) {
-            let answer = self.change(QueueChange::Extend { lease, lease_ms }).await?;
-            if !matches!(answer, Answer::Other(QueueOutcome::Done)) {
-                return Ok(None);
-            }
+        if renewed.elapsed() > Duration::from_millis(lease_ms / 3) && !self.renew(lease, lease_ms).await? {
+            return Ok(None);
         }
         grant.keep();
         Ok(Some(job))
+    }
+
+    /// A slow read must not cost the stream an attempt. Returns if the lease is lost.
+    async fn keep_lease(
+        &self,
+        lease: Lease,
+        lease_ms: u64,
+        renewed: &mut Instant,
+    ) -> Result<(), ServiceError> {
+        loop {
+            sleep_until(*renewed + Duration::from_millis(lease_ms / 4)).await;
+            let sent = Instant::now();
+            if !self.renew(lease, lease_ms).await? {
+                return Ok(());
+            }
+            *renewed = sent;
+        }
+    }
+
+    async fn renew(&self, lease: Lease, lease_ms: u64) -> Result<bool, ServiceError> {
+        let answer = self.change(QueueChange::Extend { lease, lease_ms }).await?;
+        Ok(matches!(answer, Answer::Other(QueueOutcome::Done)))
+    }
+
+    /// Counts an attempt only if the stream is to blame for `error`.
+    async fn end_unread(
+        &self,
+        grant: Grant,
+        stream: &StreamName,
+        error: ServiceError,
+    ) -> Result<Option<Job>, ServiceError> {
+        let lease = grant.lease;
+        let change = match (error.code(), error.retry_after()) {
+            _ if is_deleted(&error) => return self.end(grant, failure(lease, "the stream is deleted")).await,
+            // Damaged records, or a missing or wrong key.
+            (Some(ErrorCode::Storage | ErrorCode::BadHeader | ErrorCode::DecryptionFailed), None) => {
+                failure(lease, &error.to_string())
+            }
+            // Other streams go first meanwhile.
+            (Some(ErrorCode::Storage | ErrorCode::RateLimited), Some(delay)) => {
+                let delay_ms = delay.as_millis() as u64;
+                QueueChange::Release { lease, delay_ms }
+            }
+            _ => return Err(error),
+        };
+        self.end(grant, change).await?;
+        match error.code() {
+            // If the limit is not only that stream's, the claim meets it again before its next lease.
+            Some(ErrorCode::RateLimited) => Ok(None),
+            _ => Err(naming(stream, error)),
+        }
     }
 
     async fn end(&self, grant: Grant, change: QueueChange) -> Result<Option<Job>, ServiceError> {
@@ -203,14 +248,6 @@ impl Queue<'_> {
             memory,
         })
     }
-}
-
-/// Damaged records and a missing or wrong key are. A rate limit, a revoked token and an absent owner are not.
-fn is_fault_of_stream(error: &ServiceError) -> bool {
-    matches!(
-        error.code(),
-        Some(ErrorCode::Storage | ErrorCode::BadHeader | ErrorCode::DecryptionFailed)
-    )
 }
 
 fn naming(stream: &StreamName, error: ServiceError) -> ServiceError {

@@ -102,8 +102,11 @@ impl<'a> Queue<'a> {
 
     pub async fn extend(&self, lease: Lease, lease_secs: Option<u32>) -> Result<(), ServiceError> {
         let lease_ms = lease_ms(lease_secs)?;
-        self.take_batches(1)?;
-        self.leased_row(lease).await?;
+        let until_ms = self.leased_row(lease).await?.state.timer_ms();
+        // Appends that use up the rate must not cost a worker its lease.
+        let is_due = until_ms < Some(self.frontend.clock.time_for_expiry() + lease_ms * 3 / 4);
+        self.take_batches(1)
+            .or_else(|limited| if is_due { Ok(()) } else { Err(limited) })?;
         self.with_lease(QueueChange::Extend { lease, lease_ms }).await
     }
 

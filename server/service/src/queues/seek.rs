@@ -1,17 +1,22 @@
 //! Sets the positions of streams, and retries those that are delayed or parked.
 
+use std::sync::Arc;
+
 use futures::future::try_join_all;
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
-use millrace_api::id::StreamId;
 use millrace_api::json::{RefusedSeek, SeekRefusal, SeekResponse, SeekTarget};
 use millrace_api::limits::SEEK_STREAMS_MAX;
+use millrace_api::position::SeqNum;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
+use millrace_metadata::query::StreamRecord;
 use millrace_server_base::error::ServiceError;
+use tokio::time::Instant;
 
 use super::Queue;
 use crate::audit::{Detail, Subject};
 use crate::queue_inbox::Answer;
+use crate::watches::{OWNERS_TIMEOUT, Watches};
 
 impl Queue<'_> {
     /// Each stream is changed or refused on its own. The names are those that the caller sees.
@@ -28,13 +33,7 @@ impl Queue<'_> {
         let checked = try_join_all(targets.iter().map(|target| self.check(target))).await?;
         let changes = targets.iter().zip(checked).map(|(target, checked)| async move {
             let refusal = match checked {
-                Ok(stream) => {
-                    self.seek_one(QueueChange::Seek {
-                        stream,
-                        next: target.next,
-                    })
-                    .await?
-                }
+                Ok(stream) => self.seek_one(&stream, target.next).await?,
                 Err(refusal) => Some(refusal),
             };
             Ok::<_, ServiceError>(refusal.map(|reason| RefusedSeek {
@@ -58,7 +57,10 @@ impl Queue<'_> {
         })
     }
 
-    async fn check(&self, target: &SeekTarget) -> Result<Result<StreamId, SeekRefusal>, ServiceError> {
+    async fn check(
+        &self,
+        target: &SeekTarget,
+    ) -> Result<Result<Arc<StreamRecord>, SeekRefusal>, ServiceError> {
         let name = self.ctx.caller.whole(&target.stream)?;
         if !name.starts_with(self.prefix()) {
             let why = format!(
@@ -78,16 +80,33 @@ impl Queue<'_> {
         Ok(match self.tail_up_to(&stream, next).await? {
             None => Err(SeekRefusal::NotFound),
             Some(tail) if tail < next => Err(SeekRefusal::BeyondTail),
-            Some(_) => Ok(stream.id),
+            Some(_) => Ok(stream),
         })
     }
 
-    async fn seek_one(&self, change: QueueChange) -> Result<Option<SeekRefusal>, ServiceError> {
-        Ok(match self.change(change).await? {
-            Answer::Other(QueueOutcome::Done) => None,
-            Answer::Other(QueueOutcome::Leased) => Some(SeekRefusal::Leased),
-            _ => Some(SeekRefusal::NotFound),
-        })
+    async fn seek_one(
+        &self,
+        record: &StreamRecord,
+        next: Option<SeqNum>,
+    ) -> Result<Option<SeekRefusal>, ServiceError> {
+        let stream = record.id;
+        match self.change(QueueChange::Seek { stream, next }).await? {
+            Answer::Other(QueueOutcome::Done) => {}
+            Answer::Other(QueueOutcome::Leased) => return Ok(Some(SeekRefusal::Leased)),
+            _ => return Ok(Some(SeekRefusal::NotFound)),
+        }
+        // The owner has forgotten a tail that the old position reached, and noted none from before the queue.
+        if let Some(view) = Watches::of(self.frontend)
+            .view_by(record, Instant::now() + OWNERS_TIMEOUT)
+            .await
+        {
+            let queue = (self.record.basin, self.record.id);
+            self.frontend
+                .channels
+                .acked_tails()
+                .note(queue, stream, view.tail.seq_num);
+        }
+        Ok(None)
     }
 }
 

@@ -186,7 +186,7 @@ impl<'a> Watches<'a> {
             .metadata
             .stream(id)?
             .ok_or_else(|| stream_not_found(name))?;
-        let not_a_watch = || ServiceError::invalid(format!("stream {name:?} is not a watch"));
+        let not_a_watch = || ServiceError::invalid(format!("stream {name:?} is not a watch or a queue"));
         let watch = record
             .watch
             .as_deref()

@@ -1,12 +1,14 @@
 //! The process that handles one job of `millrace work`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use millrace_api::json::Claimed;
 use millrace_api::name::BasinName;
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
@@ -18,8 +20,12 @@ const GRACE: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_millis(200);
 const KEPT_BYTES: usize = 1024;
 
-/// Has a process group of its own, so that Ctrl-C lets it finish. Dropping it while it runs kills the group.
-pub struct Program(Child);
+/// Has a process group of its own, so that Ctrl-C lets it finish. Dropping it kills the group.
+pub struct Program {
+    child: Child,
+    /// `None` after a success, so that what it has left running may stay.
+    group: Option<Pid>,
+}
 
 impl Program {
     pub fn start(command: &[OsString], basin: &BasinName, job: &Claimed) -> io::Result<Self> {
@@ -36,12 +42,13 @@ impl Program {
             .stderr(Stdio::piped())
             .process_group(0)
             .spawn()?;
-        Ok(Self(child))
+        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        Ok(Self { child, group })
     }
 
     /// Writes its input, and waits for its end. The error has the exit status and the last line of its standard error.
     pub async fn finish(&mut self, input: &str) -> Result<(), String> {
-        let (stdin, stderr, mut last) = (self.0.stdin.take(), self.0.stderr.take(), Vec::new());
+        let (stdin, stderr, mut last) = (self.child.stdin.take(), self.child.stderr.take(), Vec::new());
         let status = {
             let write = async {
                 if let Some(mut stdin) = stdin {
@@ -52,8 +59,8 @@ impl Program {
             let mut piping = std::pin::pin!(async { tokio::join!(write, forward(stderr, &mut last)) });
             tokio::select! {
                 biased;
-                _ = &mut piping => self.0.wait().await,
-                status = self.0.wait() => {
+                _ = &mut piping => self.child.wait().await,
+                status = self.child.wait() => {
                     let _ = timeout(DRAIN, piping).await;
                     status
                 }
@@ -61,29 +68,34 @@ impl Program {
         };
         let status = status.map_err(|error| format!("failed to wait for the program: {error}"))?;
         match String::from_utf8_lossy(&last).trim_end().lines().next_back() {
-            _ if status.success() => Ok(()),
+            _ if status.success() => {
+                self.group = None;
+                Ok(())
+            }
             Some(line) => Err(format!("{status}: {}", line.trim())),
             None => Err(status.to_string()),
         }
     }
 
     pub async fn stop(mut self) {
-        let group = self.group();
-        signal(group, Signal::TERM);
-        let _ = timeout(GRACE, self.0.wait()).await;
-        // Its children may have outlived it.
-        signal(group, Signal::KILL);
+        signal(self.group, Signal::TERM);
+        let _ = timeout(GRACE, self.child.wait()).await;
     }
+}
 
-    /// `None` once it has ended.
-    fn group(&self) -> Option<Pid> {
-        Pid::from_raw(self.0.id()?.try_into().ok()?)
+/// Whether the program can be found as `Command` would look for it.
+pub fn exists(program: &OsStr) -> bool {
+    let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    match std::env::var_os("PATH") {
+        _ if program.as_encoded_bytes().contains(&b'/') => is_executable(program.as_ref()),
+        Some(path) => std::env::split_paths(&path).any(|dir| is_executable(&dir.join(program))),
+        None => true,
     }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
-        signal(self.group(), Signal::KILL);
+        signal(self.group, Signal::KILL);
     }
 }
 

@@ -25,6 +25,7 @@ const REFUSED_MAX: usize = 100;
 /// Without a new position, the streams are retried from where they are. A stream that a worker has at
 /// the moment is refused, and the exit status is then 4.
 #[derive(Args)]
+#[command(override_usage = "millrace seek [OPTIONS] <BASIN/QUEUE> <STREAM...|--parked|--from-start>")]
 #[command(group(ArgGroup::new("selection").required(true).multiple(true)), group(ArgGroup::new("position")))]
 pub struct SeekArgs {
     /// The queue

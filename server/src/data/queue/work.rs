@@ -2,26 +2,31 @@
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{join_all, pending};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
 use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
+use rustix::io::Errno;
 use serde::Serialize;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::program::Program;
+use super::program::{self, Program};
 use crate::data::args::StreamPath;
 use crate::data::config::seconds;
 use crate::data::connection::{Connection, Stream};
@@ -29,6 +34,7 @@ use crate::data::describe::duration;
 use crate::data::failure::{Exit, Failure, Result};
 use crate::data::retry::Backoff;
 use crate::data::{json_line, note};
+use crate::signals::terminal_closed;
 
 /// Claims that wait at once. Each counts as a session.
 const CLAIMS_MAX: usize = 8;
@@ -91,7 +97,20 @@ struct Worker {
 }
 
 pub async fn run(args: WorkArgs) -> Result<()> {
+    if !program::exists(&args.program[0]) {
+        let name = args.program[0].display();
+        return Err(Exit::Invalid.because(format!(
+            "failed to start {name}: there is no such executable file"
+        )));
+    }
     let queue = args.connection.stream(&args.queue).await?;
+    let hung_up = terminal_closed().map_err(|error| Exit::Other.because(error))?;
+    let mut abandoned = std::pin::pin!(
+        async {
+            tokio::select! { () = hung_up => {}, () = output_closed() => {} }
+        }
+        .fuse()
+    );
     let listen = |kind| signal(kind).map_err(|error| Exit::Other.because(error));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     note(&format!("waiting for jobs of {}", args.queue));
@@ -109,6 +128,7 @@ pub async fn run(args: WorkArgs) -> Result<()> {
     loop {
         tokio::select! {
             ended = &mut slots => return ended.into_iter().collect(),
+            () = &mut abandoned, if !worker.stop.is_cancelled() => {}
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
@@ -117,6 +137,20 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         }
         note("stopping once the running programs have finished");
         worker.stop.cancel();
+    }
+}
+
+/// Resolves when standard output is a pipe without a reader, which would fail every program that writes to it.
+async fn output_closed() {
+    // Unchecked, so that it stays in blocking mode.
+    match std::io::stdout()
+        .as_fd()
+        .try_clone_to_owned()
+        .and_then(pipe::Sender::from_owned_fd_unchecked)
+    {
+        Ok(output) if output.ready(Interest::ERROR).await.is_ok() => {}
+        // A file cannot be polled.
+        _ => pending().await,
     }
 }
 
@@ -168,8 +202,10 @@ impl Worker {
             Err(error) => {
                 let why = format!("failed to start {}: {error}", self.args.program[0].display());
                 self.report(job, Err(why.clone())).await;
-                let is_fatal = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
-                return if is_fatal {
+                return if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
+                    Err(Exit::Invalid
+                        .because(format!("{why}; a script needs a first line such as #!/bin/sh")))
+                } else if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) {
                     Err(Exit::Invalid.because(why))
                 } else {
                     Ok(())
@@ -254,6 +290,7 @@ impl Worker {
 
     /// Retries until the deadline. Returns when the successful attempt was sent.
     async fn post(&self, suffix: &str, body: &impl Serialize, deadline: Instant) -> Result<Instant> {
+        let mut why = "the server did not answer in time".to_owned();
         let attempts = async {
             let mut backoff = Backoff::default();
             loop {
@@ -267,12 +304,15 @@ impl Worker {
                     .await
                 {
                     Ok(_) => return Ok::<_, Error>(sent),
-                    Err(error) => backoff.after(error, Resend::Idempotent, Duration::MAX).await?,
+                    Err(error) => {
+                        why = error.to_string();
+                        backoff.after(error, Resend::Idempotent, Duration::MAX).await?;
+                    }
                 }
             }
         };
-        let late = |_| Exit::Unavailable.because("the server did not answer in time");
-        Ok(timeout_at(deadline, attempts).await.map_err(late)??)
+        let sent = timeout_at(deadline, attempts).await;
+        Ok(sent.map_err(|_| Exit::Unavailable.because(why))??)
     }
 
     fn lease(&self) -> Duration {

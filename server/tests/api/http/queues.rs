@@ -1,8 +1,12 @@
 //! Queues through HTTP. The rules of positions and leases are tested in `millrace-metadata`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use millrace_testkit::wait::eventually;
+use millrace_wal::MemoryStore;
+use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -346,12 +350,12 @@ async fn a_tenant_works_under_its_own_names_and_only_on_its_own_streams() {
 }
 
 #[tokio::test]
-async fn a_rate_limits_claims_but_never_an_acknowledgement() {
+async fn a_rate_limits_claims_but_no_acknowledgement_or_due_extension() {
     let (node, _file) = limits::node("[basins.'*']\nappend-batches = 2");
     let api = Api::on(&node).await;
     create(&api, "q", json!({"prefix": "s"})).await.expect(201);
     append(&api, "s1", &["a"]).await;
-    let job = claim(&api, json!({})).await;
+    let job = claim(&api, json!({"lease_secs": 600})).await;
     eventually("claims are limited", async || {
         let claims = (0..8).map(|_| api.post("/streams/q/claim", json!({"wait": 0})));
         futures::future::join_all(claims)
@@ -360,5 +364,86 @@ async fn a_rate_limits_claims_but_never_an_acknowledgement() {
             .any(|it| it.status == 429)
     })
     .await;
+    // Each is due, because it asks for much more than is left.
+    for secs in [1000, 1500, 2200, 3300] {
+        api.post(
+            "/streams/q/extend",
+            json!({"lease": job["lease"], "lease_secs": secs}),
+        )
+        .await
+        .expect(204);
+    }
     ack(&api, &job).await.expect(204);
+}
+
+#[tokio::test]
+async fn a_seek_delivers_unflushed_records_again_without_a_flush() {
+    let (_node, api) = queued().await;
+    append(&api, "s1", &["a", "b"]).await;
+    ack(&api, &claim(&api, json!({})).await).await.expect(204);
+    assert_no_work(&api).await;
+    api.post(
+        "/streams/q/seek",
+        json!({"streams": [{"stream": "s1", "next": 0}]}),
+    )
+    .await
+    .expect(200);
+    for body in ["a", "b"] {
+        let job = claim(&api, json!({"count": 1})).await;
+        assert_eq!(bodies(&job), [body]);
+        ack(&api, &job).await.expect(204);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_over_its_read_rate_is_delayed_and_holds_up_no_other() {
+    let (node, _file) = limits::node("[streams.'limited-basin/s-slow']\nread-bytes = '1B'");
+    let mut api = Api::at(node.addr);
+    api.basin = "limited-basin".into();
+    api.post("/basins", json!({"basin": api.basin})).await.expect(201);
+    create(&api, "q", json!({"prefix": "s"})).await.expect(201);
+    append(&api, "s-slow", &[&"x".repeat(200)]).await;
+    api.bodies("/streams/s-slow/records?seq_num=0").await;
+    assert_no_work(&api).await;
+    append(&api, "s1", &["a"]).await;
+    assert_eq!(claim(&api, json!({})).await["stream"], "s1");
+    assert_eq!(listed(&api, "state=delayed").await["streams"][0]["attempts"], 0);
+}
+
+#[tokio::test]
+async fn a_slow_or_failing_store_costs_no_attempt() {
+    let faults = Faults::new(1);
+    let store = FaultStore::new(Arc::new(MemoryStore::new()), faults.clone());
+    let node = TestNode::start_on(Arc::new(store), |settings| {
+        let short = Some(Duration::from_millis(100));
+        (settings.flush_interval, settings.idle_timeout) = (short, short);
+        settings.cache_bytes = Some(ByteSize(0));
+    });
+    let api = Api::on(&node).await;
+    create(&api, "q", json!({"prefix": "s", "max_attempts": 1}))
+        .await
+        .expect(201);
+    append(&api, "s1", &["a"]).await;
+    let reads = |fault| {
+        Rule::new(fault)
+            .op(Op::Get)
+            .key(|key| key.starts_with("segments/"))
+    };
+    faults.add(reads(Fault::FailBefore));
+    eventually("the record is only in the store", async || {
+        api.get("/streams/s1/records?seq_num=0").await.status == 500
+    })
+    .await;
+    api.post("/streams/q/claim", json!({}))
+        .await
+        .expect_error(500, "storage");
+    faults.heal();
+    let (least, most) = (Duration::from_secs(5), Duration::from_secs(5));
+    faults.add(reads(Fault::Delay { least, most }));
+    // The second claim would end an expired lease.
+    let job = tokio::select! {
+        job = claim(&api, json!({"wait": 55, "lease_secs": 4})) => job,
+        job = claim(&api, json!({"wait": 55, "lease_secs": 4})) => job,
+    };
+    assert_eq!((bodies(&job), &job["attempt"]), (vec!["a"], &json!(1)));
 }

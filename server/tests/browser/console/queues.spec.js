@@ -1,7 +1,7 @@
 import { expect, test } from "./support.js";
 
 test("a queue is created, shows errors, and retries and skips parked streams", async ({ ui, page, cluster, api }) => {
-  const basin = await api.createBasin({ create_stream_on_append: true });
+  const basin = await api.createBasin();
   const post = (action, body) => api.request("POST", `/v1/streams/jobs/${action}`, { basin, body });
   const failNext = async () => post("fail", { lease: (await post("claim", {})).lease, error: "<b>no</b>" });
   await ui.open(cluster, `basins/${basin}`);
@@ -17,6 +17,7 @@ test("a queue is created, shows errors, and retries and skips parked streams", a
   await expect(page.locator(".page-head").getByRole("button")).toHaveCount(0);
 
   for (const name of ["s/a", "s/b", "s/c"]) {
+    await api.createStream(basin, name);
     await api.append(basin, name, ["one", "two"]);
     await failNext();
   }

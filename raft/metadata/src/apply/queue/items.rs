@@ -72,8 +72,12 @@ impl Step<'_, '_> {
                 let until_ms = step.now_ms.saturating_add(delay_ms);
                 Some(step.failed(row, error, RowState::Delayed { until_ms }))
             }),
-            QueueChange::Release { lease } => self.with_lease(*lease, |step, row| {
-                let state = step.queue.ready();
+            QueueChange::Release { lease, delay_ms } => self.with_lease(*lease, |step, row| {
+                let until_ms = step.now_ms.saturating_add(DELAY_MAX_MS.min(*delay_ms));
+                let state = match delay_ms {
+                    0 => step.queue.ready(),
+                    _ => RowState::Delayed { until_ms },
+                };
                 Some(QueueRow { state, ..row })
             }),
         }

@@ -166,8 +166,17 @@ impl ReadSession {
 
     async fn on_failed_fetch(&mut self, unread: Unread) -> Turn {
         let unavailable = |why: &str| Err(ServiceError::new(ErrorCode::Unavailable, why));
+        // Unlike damage, this may pass.
+        let outage = |why: &str| {
+            Err(ServiceError::Code {
+                code: ErrorCode::Storage,
+                message: millrace_api::printable::shortened(why.to_owned()),
+                retry_after: Some(Duration::from_secs(1)),
+            })
+        };
         match unread {
             Unread::Failed(why) => Err(storage(&why)),
+            Unread::Refused(why) => outage(&why),
             Unread::Behind => {
                 unavailable("this node's metadata is too far behind; retry or use another node")
             }
@@ -178,7 +187,7 @@ impl ReadSession {
                 (self.source, self.read_without_owner) = (Source::Unknown, 0);
                 let since = *self.setbacks.unanswered_since.get_or_insert_with(Instant::now);
                 if self.extent.is_one_reply() || since.elapsed() >= STORE_PATIENCE {
-                    return Err(storage(&why));
+                    return outage(&why);
                 }
                 sleep(STORE_PAUSE).await;
                 Ok(None)
