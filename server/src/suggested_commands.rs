@@ -55,6 +55,7 @@ fn example(word: &str) -> &str {
         "HOST:PORT" => "a.example:9080",
         "DURATION" => "30d",
         "BASIN" => "my-basin",
+        "BASIN/QUEUE" => "my-basin/jobs",
         "NODE" | "ZONE" => "1",
         _ if word.starts_with('{') => "12345678",
         _ => word,

@@ -86,7 +86,7 @@ async fn create(copier: &Copier, queue: &Pending) -> Result<()> {
     if !is_in_use && is_open(copier, basin).await? {
         return Err(Error::Permanent(
             "its basin is already open at the target, so it would miss records; pass --exclude, create it there, and \
-             run `millrace seek --from-start`".to_owned(),
+             run `millrace seek BASIN/QUEUE --from-start`".to_owned(),
         ));
     }
     match StreamApi::new(&copier.target, basin, name)

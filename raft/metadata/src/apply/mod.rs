@@ -70,6 +70,7 @@ pub use self::account::detach as detach_account;
 pub use self::index::follow as update_index;
 use crate::command::{Command, Response, TOKENS_PER_STEP};
 use crate::error::StoreError;
+use crate::query::View;
 use crate::record::{Applied, LogPosition, Members};
 use crate::refused::Refused;
 use crate::state::table::{AppliedTable, ReadTable, Streams};
@@ -107,8 +108,7 @@ pub fn apply(
     let mut nested = Txn::new(&*txn);
     match decide(&mut nested, command, at) {
         Ok(response) => {
-            outbox::follow(&mut nested, at.index)?;
-            queue::follow(&mut nested)?;
+            follow_streams(&mut nested, at.index)?;
             account::follow(&mut nested)?;
             update_index(&mut nested)?;
             let changes = nested.into_changes();
@@ -118,6 +118,21 @@ pub fn apply(
         Err(Stop::Refused(refused)) => Ok(Err(refused)),
         Err(Stop::Store(error)) => Err(error),
     }
+}
+
+/// Tells watches and queues of changed streams. A cluster without any pays for one row.
+fn follow_streams(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
+    if txn.written::<Streams>(&[])?.is_empty() {
+        return Ok(());
+    }
+    let totals = View::new(&*txn).watch_totals()?;
+    if totals.watches > 0 {
+        outbox::follow(txn, index)?;
+    }
+    if totals.queues > 0 {
+        queue::follow(txn)?;
+    }
+    Ok(())
 }
 
 /// Moves the applied index, and stores the membership if the entry changes it.

@@ -56,9 +56,6 @@ fn classify(old: Option<&StreamRecord>, new: &StreamRecord, has_tenants: bool) -
 /// Call it once, after the command has written its rows to `txn`.
 pub fn follow(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
     let written = txn.written::<Streams>(&[])?;
-    if written.is_empty() || View::new(&*txn).watch_totals()?.watches == 0 {
-        return Ok(());
-    }
     let has_tenants = txn.version()?.has(Feature::WatchTenants);
     let mut queued = BTreeMap::<StreamId, OutboxRow>::new();
     let mut invalidated = BTreeSet::new();

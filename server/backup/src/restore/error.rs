@@ -30,7 +30,7 @@ pub enum RestoreError {
     NoBasin(BasinName),
     #[error("the backup has no stream {:?} in that basin, or it was being created or deleted. Check the name, or choose an earlier backup with --at", .0.as_str())]
     NoStream(StreamName),
-    #[error("{:?} is a queue, whose positions can be restored only with its streams. Restore its basin, or create the queue again and run `millrace seek --from-start`", .0.as_str())]
+    #[error("{:?} is a queue, whose positions can be restored only with its streams. Restore its basin, or create the queue again and run `millrace seek BASIN/QUEUE --from-start`", .0.as_str())]
     IsQueue(StreamName),
     #[error("the stream cannot be restored: its Stream-Expires-At ({0}) has passed")]
     Expired(Rfc3339),

@@ -43,7 +43,7 @@ pub(crate) struct Lookup<'a> {
     pub basin: &'a BasinName,
     pub stream: &'a StreamName,
     /// If set, any other stream of this name counts as missing.
-    pub id: Option<StreamId>,
+    pub id: Option<&'a StreamId>,
     pub intent: Intent,
     /// Whether an encrypted stream requires the request's key. Commands and tails are not encrypted.
     pub needs_key: bool,
@@ -76,13 +76,13 @@ impl<'a> Lookup<'a> {
     /// Finds only this very stream.
     pub fn of(ctx: &'a RequestContext, basin: &'a BasinName, record: &'a StreamRecord) -> Self {
         Self {
-            id: Some(record.id),
+            id: Some(&record.id),
             ..Self::existing(ctx, basin, &record.name)
         }
     }
 
     fn means(self, stream: &StreamRecord) -> bool {
-        self.id.is_none_or(|id| id == stream.id)
+        self.id.is_none_or(|id| *id == stream.id)
     }
 
     /// For a request that neither reads nor appends records.

@@ -15,6 +15,7 @@ use crate::http::access_tokens::{issue, operator_of, with};
 use crate::http::support::{Api, Reply, TestNode};
 use crate::http::watches::{durable, scoped};
 use crate::http::{audit, limits};
+use crate::in_process::segments::hasty;
 
 async fn create(api: &Api, name: &str, queue: Value) -> Reply {
     api.post("/streams", json!({"stream": name, "queue": queue}))
@@ -415,8 +416,7 @@ async fn a_slow_or_failing_store_costs_no_attempt() {
     let faults = Faults::new(1);
     let store = FaultStore::new(Arc::new(MemoryStore::new()), faults.clone());
     let node = TestNode::start_on(Arc::new(store), |settings| {
-        let short = Some(Duration::from_millis(100));
-        (settings.flush_interval, settings.idle_timeout) = (short, short);
+        hasty(settings);
         settings.cache_bytes = Some(ByteSize(0));
     });
     let api = Api::on(&node).await;
@@ -438,12 +438,18 @@ async fn a_slow_or_failing_store_costs_no_attempt() {
         .await
         .expect_error(500, "storage");
     faults.heal();
-    let (least, most) = (Duration::from_secs(5), Duration::from_secs(5));
+    let (least, most) = (Duration::from_secs(4), Duration::from_secs(4));
     faults.add(reads(Fault::Delay { least, most }));
-    // The second claim would end an expired lease.
-    let job = tokio::select! {
-        job = claim(&api, json!({"wait": 55, "lease_secs": 4})) => job,
-        job = claim(&api, json!({"wait": 55, "lease_secs": 4})) => job,
+    let work = async || loop {
+        let reply = api
+            .post("/streams/q/claim", json!({"wait": 55, "lease_secs": 3}))
+            .await;
+        // The circuit breaker may still be open.
+        if reply.status != 500 {
+            break reply.expect(200).json();
+        }
     };
+    // The other claim would end an expired lease.
+    let job = tokio::select! { job = work() => job, job = work() => job };
     assert_eq!((bodies(&job), &job["attempt"]), (vec!["a"], &json!(1)));
 }

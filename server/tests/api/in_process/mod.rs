@@ -20,7 +20,7 @@ mod live_read;
 mod logged;
 mod portions;
 mod recoveries;
-mod segments;
+pub mod segments;
 mod sorting;
 mod store_outage;
 mod task_failures;

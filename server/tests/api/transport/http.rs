@@ -156,7 +156,8 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             "/v1/streams",
             json!({"stream": api.stream, "watch": {"prefix": prefix}}),
         ),
-        Call::ListWatched | Call::ListQueued => get("/v1/streams/{stream}/watched"),
+        Call::ListWatched => get("/v1/streams/{stream}/watched"),
+        Call::ListQueued => get("/v1/streams/{stream}/watched?limit=2"),
         Call::CreateQueue(prefix) => post(
             "/v1/streams",
             json!({"stream": api.stream, "queue": {"prefix": prefix}}),

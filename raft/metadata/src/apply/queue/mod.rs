@@ -26,9 +26,6 @@ const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Follows the flushed tails and deletions that `txn` has written. Call it once, after those writes.
 pub fn follow(txn: &mut Txn<'_>) -> Result<(), StoreError> {
     let written = txn.written::<Streams>(&[])?;
-    if written.is_empty() || View::new(&*txn).watch_totals()?.queues == 0 {
-        return Ok(());
-    }
     let (mut finder, mut changed) = (View::new(&*txn).watch_finder(), Vec::new());
     for (id, _) in written {
         let Some(new) = txn.row::<Streams>(&id)? else {
