@@ -211,7 +211,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::QueueWakeLost
         | Bug::QueueRestoreKeepsPosition
         | Bug::QueueRecoveryWithoutRow => ("plain", Drawn("none")),
-        Bug::QueueReadByName => ("plain", Drawn("hold,pause")),
+        Bug::QueueReadByName => ("plain", Rounds("crash:owner:1-4", 7.0)),
         Bug::NameFreedWhileDeleting
         | Bug::MirrorDropsBasin
         | Bug::CopyKeepsTokens

@@ -11,7 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{NAMES, POISON, PREFIX, Queues, RETRY_PAUSE};
-use crate::cluster::World;
+use crate::clients::BASIN;
+use crate::cluster::{HTTP_PORT, World, host};
+use crate::tenants::{Door, ROOT};
 use crate::trace;
 
 const WRITERS: u64 = 3;
@@ -22,6 +24,7 @@ impl Queues {
     /// The clients run until the result is dropped. `basins` is the basin through each node.
     pub fn start(self: &Rc<Self>, basins: &[Basin], world: &World) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
+        tasks.spawn_local(self.clone().replace(basins.len() as u64, world.clone()));
         for number in 0..WRITERS {
             tasks.spawn_local(self.clone().write(number, basins.to_vec(), world.clone()));
         }
@@ -51,7 +54,7 @@ impl Queues {
             if let Some(Ok(stream)) = stream.filter(|_| self.exist.get()) {
                 // Any outcome is fine, because the check reads what the stream has.
                 let _ = self
-                    .change(&stream, format!("{writer}-{count}"), writer > 0, &mut rng)
+                    .change(&stream, format!("\"{writer}-{count}\""), writer > 0, &mut rng)
                     .await;
             }
         }
@@ -77,8 +80,29 @@ impl Queues {
         match rng.random_range(0..16) {
             0 => stream.fence(&FencingToken::default()).await.map(drop),
             1 if deletes => stream.trim(appended.end.seq_num).await.map(drop),
-            2..8 if deletes && may_replace => stream.delete().await,
+            2 if deletes && may_replace => stream.delete().await,
             _ => Ok(()),
+        }
+    }
+
+    /// Reuses names at once, which only the Durable Streams protocol can, and also while their streams have no owner.
+    async fn replace(self: Rc<Self>, nodes: u64, world: World) {
+        let mut rng = SmallRng::seed_from_u64(self.seed);
+        for count in 0.. {
+            sleep(Duration::from_millis(rng.random_range(0..600))).await;
+            if self.faults_are_over.get() {
+                return;
+            }
+            let address = format!("{}:{HTTP_PORT}", host(rng.random_range(1..=nodes)));
+            let door = Door::new(world.wires.clone(), address).with_patience(RETRY_PAUSE);
+            let (writer, suffix) = (rng.random_range(1..WRITERS), ["a", "b"][rng.random_range(0..2)]);
+            let path = format!("/b/{BASIN}/v1/stream/{PREFIX}{writer}-{suffix}");
+            if self.exist.get() {
+                let _ = door.ask(ROOT, &format!("DELETE {path}"), "").await;
+                let _ = door
+                    .ask(ROOT, &format!("PUT {path}"), &format!("\"new-{count}\""))
+                    .await;
+            }
         }
     }
 

@@ -201,7 +201,10 @@ impl Queues {
             let (queue, mut due) = (basin.queue(name)?, BTreeSet::new());
             for stream in queue.list(None, "").await?.streams {
                 let key = (stream.name.clone(), stream.tag);
-                let new = basin.stream(&key.0)?.append(Batch::new(["restored"])?).await?;
+                let new = basin
+                    .stream(&key.0)?
+                    .append(Batch::new(["\"restored\""])?)
+                    .await?;
                 for seq_num in records(basin, &key.0).await?.iter().map(|it| it.seq_num) {
                     let sent = history.borrow().sent(&key, seq_num);
                     if seq_num == new.start.seq_num || sent.is_none_or(|sent| sent > ended) {
