@@ -59,6 +59,18 @@ class Reports(unittest.TestCase):
         with self.assertRaisesRegex(RuntimeError, "no block"):
             page.replace_block(text, "c", "")
 
+    def test_the_page_gets_chosen_columns_and_marks_stolen_time(self) -> None:
+        runs = [("x", "a", 0), ("x", "b", 0.2), ("y", "a", 0.03)]
+        rows = [{"load": load, "server": name, "ms": 1, "MiB": 2, "stolen cores": lost} for load, name, lost in runs]
+        head = ["| load | server | ms |", "| ---- | ------ | -- |"]
+        body = ["| x    | a      | 1  |", "|      | b †    | 1  |", "| y    | a      | 1  |"]
+        self.assertEqual(page.excerpt(rows, ["ms"]).splitlines(), head + body)
+
+    def test_the_published_blocks_have_the_columns_that_would_be_written(self) -> None:
+        for name, block in page.BLOCKS.items():
+            headings = page.PAGE.read_text().partition(f"<!-- {name} -->\n\n")[2].partition("\n")[0]
+            self.assertEqual([it.strip() for it in headings.split("|")[1:-1]], ["load", "server", *block.columns])
+
 
 class Following(unittest.TestCase):
     def follow(self, *numbers: int) -> None:
