@@ -211,7 +211,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::QueueWakeLost
         | Bug::QueueRestoreKeepsPosition
         | Bug::QueueRecoveryWithoutRow => ("plain", Drawn("none")),
-        Bug::QueueReadByName => ("plain", Rounds("crash:owner:1-4", 7.0)),
+        Bug::QueueReadByName => ("plain", Rounds("hold:3:1-1.7,hold:3:2-2.7,hold:3:3-3.7", 3.0)),
         Bug::NameFreedWhileDeleting
         | Bug::MirrorDropsBasin
         | Bug::CopyKeepsTokens

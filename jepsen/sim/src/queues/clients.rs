@@ -18,19 +18,21 @@ use crate::trace;
 
 const WRITERS: u64 = 3;
 const WORKERS: u64 = 3;
+const REPLACED: u64 = 3;
 const LEASE: Duration = Duration::from_secs(1);
 
 impl Queues {
     /// The clients run until the result is dropped. `basins` is the basin through each node.
     pub fn start(self: &Rc<Self>, basins: &[Basin], world: &World) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(self.clone().replace(basins.len() as u64, world.clone()));
+        for number in 0..REPLACED {
+            tasks.spawn_local(self.clone().replace(number, basins.len() as u64, world.clone()));
+        }
         for number in 0..WRITERS {
             tasks.spawn_local(self.clone().write(number, basins.to_vec(), world.clone()));
         }
         for (queue, number) in (0..NAMES.len()).flat_map(|queue| (0..WORKERS).map(move |it| (queue, it))) {
-            let basin = basins[number as usize % basins.len()].clone();
-            tasks.spawn_local(self.clone().work(queue, number, basin, world.clone()));
+            tasks.spawn_local(self.clone().work(queue, number, basins.to_vec(), world.clone()));
         }
         tasks
     }
@@ -85,31 +87,40 @@ impl Queues {
         }
     }
 
-    /// Reuses names at once, which only the Durable Streams protocol can, and also while their streams have no owner.
-    async fn replace(self: Rc<Self>, nodes: u64, world: World) {
-        let mut rng = SmallRng::seed_from_u64(self.seed);
+    /// Reuses a name at once, which only the Durable Streams protocol can. It avoids the last node, so that this goes on
+    /// while a claim is held up there.
+    async fn replace(self: Rc<Self>, number: u64, nodes: u64, world: World) {
+        let mut rng = SmallRng::seed_from_u64(self.seed ^ (10 + number));
+        let path = format!("/b/{BASIN}/v1/stream/{PREFIX}replaced-{number}");
         for count in 0.. {
             sleep(Duration::from_millis(rng.random_range(0..600))).await;
             if self.faults_are_over.get() {
                 return;
             }
-            let address = format!("{}:{HTTP_PORT}", host(rng.random_range(1..=nodes)));
+            let address = format!("{}:{HTTP_PORT}", host(rng.random_range(1..nodes.max(2))));
             let door = Door::new(world.wires.clone(), address).with_patience(RETRY_PAUSE);
-            let (writer, suffix) = (rng.random_range(1..WRITERS), ["a", "b"][rng.random_range(0..2)]);
-            let path = format!("/b/{BASIN}/v1/stream/{PREFIX}{writer}-{suffix}");
             if self.exist.get() {
+                // Enough to reach past a position in the former stream.
+                let messages: Vec<_> = (0..12).map(|it| format!("new-{number}-{count}-{it}")).collect();
                 let _ = door.ask(ROOT, &format!("DELETE {path}"), "").await;
                 let _ = door
-                    .ask(ROOT, &format!("PUT {path}"), &format!("\"new-{count}\""))
+                    .ask(ROOT, &format!("PUT {path}"), &format!("{messages:?}"))
                     .await;
             }
         }
     }
 
-    async fn work(self: Rc<Self>, number: usize, worker: u64, basin: Basin, world: World) {
+    async fn work(self: Rc<Self>, number: usize, worker: u64, basins: Vec<Basin>, world: World) {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (100 * (number as u64 + 1) + worker));
-        let queue = basin.queue(NAMES[number]).expect("a valid name");
         loop {
+            // During the faults, one pool uses only the last node. Its claims are then often under way when that is cut off.
+            let is_together = number as u64 == self.seed % 2 && !self.faults_are_over.get();
+            let node = if is_together {
+                basins.len() - 1
+            } else {
+                worker as usize % basins.len()
+            };
+            let queue = basins[node].queue(NAMES[number]).expect("a valid name");
             if !self.exist.get() || self.turn(number, &queue, &mut rng, &world).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
