@@ -5,6 +5,7 @@ use millrace_api::id::StreamId;
 use millrace_api::json::WatchSpec;
 use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream};
 use millrace_metadata::record::DurableSettings;
+use millrace_metadata::record::watch::Watch;
 use millrace_server_service::watches::Watches;
 
 use crate::cell::{Cell, eventually, internal, stream};
@@ -19,7 +20,7 @@ async fn a_list_uses_flushed_tails_but_fails_if_only_the_silent_owner_knows_whet
         &cell.basin,
         watch.clone(),
         Default::default(),
-        WatchSpec::new(""),
+        Watch::requested(Some(WatchSpec::new("")), None).unwrap().unwrap(),
     );
     created.await.unwrap();
     let near = eventually("the watch is active", async || cell.owner(0, &watch)).await;
