@@ -3,7 +3,8 @@
 use millrace_server_node::config::NodeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Storage, metadata and outgoing connections get a quarter of the limit, up to this many.
+/// Storage, metadata and outgoing connections get a quarter of the limit, up to this many. The metadata
+/// databases bound their own open files to half of that.
 const RESERVE_MAX: usize = 4096;
 
 /// Raises the soft limit to the hard limit. If that fails, [`fit`] goes by the limit that stays.

@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use rustix::process::{Resource, getrlimit};
+
 const MIB: u64 = 1 << 20;
 
 /// The size of a block cache and of a write buffer, unless the node's memory decides otherwise.
@@ -32,6 +34,13 @@ pub fn total_memory(bytes: usize) -> usize {
 /// `bytes`, or less if [`limit_memory`] says so.
 pub fn within_memory(bytes: usize) -> usize {
     bytes.min(MEMORY_MAX.load(Ordering::Relaxed))
+}
+
+/// The most files that one database keeps open. The log and the state together take half of the descriptors that
+/// `server/src/open_files.rs` reserves for storage.
+pub fn open_files_max() -> i32 {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (limit / 16).min(1024) as i32
 }
 
 /// Sizes for one database.

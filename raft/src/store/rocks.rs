@@ -10,7 +10,7 @@ use rocksdb::{
     ReadOptions,
 };
 
-use crate::store::footprint::{Footprint, release_preallocated};
+use crate::store::footprint::{Footprint, open_files_max, release_preallocated};
 
 /// RocksDB's manifest grows with every flush until it is rewritten, and each snapshot copies it.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
@@ -31,6 +31,9 @@ fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     options.set_max_total_wal_size(footprint.wal_bytes_max);
     options.set_manifest_preallocation_size(MANIFEST_BYTES_MAX.min(footprint.write_buffer_bytes / 8));
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
+    options.set_max_open_files(open_files_max());
+    // Each shard rounds its share of the limit up.
+    options.set_table_cache_num_shard_bits(2);
     options.set_max_background_jobs(2);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
@@ -120,6 +123,31 @@ fn open_with(
     release_preallocated(path).map_err(|error| StoreError::io("release preallocated space", error))?;
     DB::open_cf_descriptors(&options(recovery, footprint), path, families(names, footprint))
         .map_err(|error| StoreError::io("open database", error))
+        .and_then(check_files)
+}
+
+/// RocksDB opens most table files only when it needs them. A missing or truncated one must fail now, not on some read.
+fn check_files(db: DB) -> Result<DB, StoreError> {
+    let list = || {
+        db.live_files()
+            .map_err(|error| StoreError::io("list the database's files", error))
+    };
+    for file in list()? {
+        let path = db.path().join(file.name.trim_start_matches('/'));
+        let found = match std::fs::metadata(&path) {
+            Ok(found) if found.len() == file.size as u64 => continue,
+            Ok(found) => format!("it has {} bytes instead of {}", found.len(), file.size),
+            Err(error) => error.to_string(),
+        };
+        // Unless a compaction has replaced it meanwhile.
+        if list()?.iter().any(|it| it.name == file.name) {
+            return Err(StoreError::io(
+                "open database",
+                format!("{}: {found}", path.display()),
+            ));
+        }
+    }
+    Ok(db)
 }
 
 /// Creates a database whose files exist only in this process's memory.
@@ -146,6 +174,7 @@ pub fn open_read_only(path: &Path, names: &[&'static str]) -> Result<DB, StoreEr
     names.retain(|name| there.iter().any(|there| there == name));
     DB::open_cf_descriptors_read_only(&options, path, families(&names, footprint), false)
         .map_err(|error| StoreError::io("open snapshot", error))
+        .and_then(check_files)
 }
 
 pub fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, StoreError> {
@@ -190,6 +219,59 @@ mod tests {
     use rocksdb::{WaitForCompactOptions, WriteBatch};
 
     use super::*;
+
+    /// A database with one row in each of its files.
+    fn scattered(path: &Path, files: u32) {
+        let mut options = Options::default();
+        options.create_if_missing(true);
+        options.set_max_open_files(20);
+        let db = DB::open(&options, path).unwrap();
+        let mut paths = Vec::new();
+        for key in 0..files {
+            paths.push(path.join(format!("{key}.new")));
+            let mut writer = rocksdb::SstFileWriter::create(&options);
+            writer.open(&paths[key as usize]).unwrap();
+            writer.put(key.to_be_bytes(), "row").unwrap();
+            writer.finish().unwrap();
+        }
+        let mut ingest = rocksdb::IngestExternalFileOptions::default();
+        ingest.set_move_files(true);
+        db.ingest_external_file_opts(&ingest, paths).unwrap();
+    }
+
+    #[test]
+    fn a_database_keeps_a_bounded_number_of_files_open() {
+        let (dir, most) = (tempfile::tempdir().unwrap(), open_files_max() as u32);
+        scattered(dir.path(), most + 50);
+        let db = open_read_only(dir.path(), &[]).unwrap();
+        for key in 0..most + 50 {
+            assert!(db.get(key.to_be_bytes()).unwrap().is_some());
+        }
+        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
+        let files = descriptors.filter_map(|it| std::fs::read_link(it.ok()?.path()).ok());
+        let open = files.filter(|path| path.starts_with(dir.path())).count() as u32;
+        assert!((1..=most).contains(&open), "{open} of at most {most}");
+    }
+
+    #[test]
+    fn any_missing_or_truncated_table_file_fails_the_opening() {
+        let dir = tempfile::tempdir().unwrap();
+        scattered(dir.path(), 24);
+        let names = open_read_only(dir.path(), &[]).unwrap().live_files().unwrap();
+        assert_eq!(names.len(), 24);
+        for name in names.iter().map(|file| file.name.trim_start_matches('/')) {
+            let path = dir.path().join(name);
+            let whole = std::fs::read(&path).unwrap();
+            std::fs::write(&path, &whole[1..]).unwrap();
+            assert!(open_read_only(dir.path(), &[]).is_err(), "{name}");
+            std::fs::remove_file(&path).unwrap();
+            assert!(
+                open(dir.path(), &[], DBRecoveryMode::PointInTime).is_err(),
+                "{name}"
+            );
+            std::fs::write(&path, whole).unwrap();
+        }
+    }
 
     #[test]
     fn only_long_runs_of_tombstones_make_a_large_family_rewrite_its_files() {
