@@ -5,6 +5,9 @@
 #   PyPI             the wheels; register this workflow there as a trusted publisher, with the environment `pypi`
 #   npm              the npm package; likewise, with the environment `npm`. Its first version must be published by hand
 #
+# The tests under systemd and Kubernetes need a runner with cgroup v1, which GitHub does not host. Put its label in the
+# repository variable CGROUP_V1_RUNNER. Without one the release fails, unless the variable SKIP_CGROUP_V1 is the tag.
+#
 # Started by hand, it builds and checks but publishes nothing.
 name: release
 
@@ -122,7 +125,8 @@ jobs:
           name: dist
           path: dist
       - run: sudo apt-get update
-      - run: sudo dev/scripts/dist/check.sh dist tarball wheel npm deb image compose
+      # The job `cgroup-v1` has the checks that this skips.
+      - run: sudo SKIP_CGROUP_V1=1 dev/scripts/dist/check.sh dist tarball wheel npm deb image compose
       - uses: actions/setup-node@v4
         with:
           node-version: 20
@@ -135,9 +139,30 @@ jobs:
           sudo systemctl restart millrace
           timeout 60 sh -c 'until millrace read installed/events | grep -x first; do sleep 1; done'
 
+  cgroup-v1:
+    needs: compile
+    runs-on: ${{ vars.CGROUP_V1_RUNNER || 'ubuntu-24.04' }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: program-X64
+          path: program
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - if: vars.SKIP_CGROUP_V1 != github.ref_name
+        # Unlike `make verify`, these targets fail if they are skipped.
+        run: chmod +x program/millrace && sudo PATH="$PATH" make systemd chart PROGRAM=program/millrace
+      - if: vars.SKIP_CGROUP_V1 == github.ref_name
+        run: echo "::warning::This release was not tested under systemd or Kubernetes, because SKIP_CGROUP_V1 names it."
+
   github:
     if: github.event_name == 'push'
-    needs: [test, test-arm, build, check]
+    needs: [test, test-arm, build, check, cgroup-v1]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

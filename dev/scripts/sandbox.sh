@@ -8,7 +8,8 @@
 # its network. Other files are shared: this prevents accidents, and is no security boundary.
 #
 # Needs root and cgroup v1. On v2, a cgroup with processes cannot pass controllers to a child, so the sandbox would need
-# one delegated by systemd. That is not implemented.
+# one delegated by systemd. That is not implemented. Most machines have v2, and a skip would go unnoticed for good, so
+# there it fails instead, unless SKIP_CGROUP_V1=1.
 set -euo pipefail
 
 skip() { echo "$*"; exit 77; }
@@ -49,10 +50,14 @@ fi
 
 [ $# -gt 0 ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
 unshare=(unshare --cgroup --net --uts --ipc --pid --mount-proc --kill-child)
+if [ -z "$(findmnt -t cgroup -O memory)" ]; then
+  [ "${SKIP_CGROUP_V1:-}" != 1 ] || skip "needs cgroup v1 (SKIP_CGROUP_V1=1)"
+  echo "NOT TESTED: this check needs cgroup v1. Boot with systemd.unified_cgroup_hierarchy=0, or set SKIP_CGROUP_V1=1 to skip it." >&2
+  exit 1
+fi
 [ "$EUID" -eq 0 ] || skip "needs root"
 command -v ip > /dev/null || "$(dirname "$0")/deps.sh" netns >&2 || skip "needs iproute2"
 "${unshare[@]}" true || skip "needs permission to create namespaces"
-findmnt -t cgroup -O memory > /dev/null || skip "needs cgroup v1 (boot with systemd.unified_cgroup_hierarchy=0)"
 # The kernel would load these on first use, for the whole machine.
 modules=(overlay veth br_netfilter nf_conntrack_netlink nft_{compat,chain_nat} ipt_REJECT
   xt_{addrtype,comment,conntrack,mark,MASQUERADE,multiport,nat,nfacct,statistic,tcpudp})

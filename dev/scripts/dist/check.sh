@@ -6,7 +6,7 @@
 #   tarball   unpacked under a prefix
 #   wheel     installed by pip in a new venv, and run by uvx; its fixture under pytest
 #   npm       installed in a new project; start() under Vitest
-#   deb       lintian; with cgroup v1, also installed, upgraded, removed and purged under systemd. Needs root
+#   deb       lintian; installed, upgraded, removed and purged under systemd. Needs root, and cgroup v1 or SKIP_CGROUP_V1=1
 #   image     run by runc without privileges, as `lite`, also on an S3 server. Needs root
 #   compose   the image and both Compose files, run by Podman. Needs root, and Compose 2 or later
 #   cargo     `cargo install --git` of the current commit. INSTALL_OPTIONS are passed to it

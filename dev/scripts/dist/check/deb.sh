@@ -5,5 +5,5 @@ source "$(dirname "${BASH_SOURCE[0]}")/support.sh"
 
 deb=$(artifact "*_$arch.deb")
 lintian --profile debian --fail-on error,warning --allow-root "$deb"
-reason=$("$repo/dev/scripts/sandbox.sh" true) || { echo "skipped: installing the Debian package $reason"; exit; }
+reason=$("$repo/dev/scripts/sandbox.sh" true) || { [ $? -eq 77 ] || exit 1; echo "skipped: installing the Debian package $reason"; exit; }
 "$repo/server/tests/systemd/run.sh" "$deb" -k test_package
