@@ -1,4 +1,7 @@
-"""Starts, measures and ends a process together with its descendants."""
+"""Starts, awaits, measures and ends a process together with its descendants.
+
+The power cut tests and the monitoring test use it too, so it needs only the standard library.
+"""
 
 import itertools
 import os
@@ -6,6 +9,8 @@ import random
 import signal
 import socket
 import subprocess
+import time
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -27,14 +32,14 @@ class Process:
 
     child: subprocess.Popen[bytes] | None = None
 
-    def __init__(self, name: str, directory: Path, command: list[str]) -> None:
-        self.name, self.directory, self.command = name, directory, command
+    def __init__(self, name: str, directory: Path, command: list[str], env: dict[str, str] | None = None) -> None:
+        self.name, self.directory, self.command, self.env = name, directory, command, env
         self.log = directory / f"{name}.log"
 
     def start(self) -> None:
         with self.log.open("ab") as log:
             self.child = subprocess.Popen(
-                self.command, cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                self.command, cwd=self.directory, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     @property
@@ -98,6 +103,24 @@ class Process:
         for pid in self.pids():
             with suppress(FileNotFoundError, ProcessLookupError):
                 Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
+class ExitedError(RuntimeError):
+    """A process ended while something waited for it."""
+
+
+def wait_until(
+    what: str, holds: Callable[[], object], processes: Iterable[Process], seconds: float, pause: float = 0.05
+) -> None:
+    """Raises ExitedError or TimeoutError, with the ends of the logs."""
+    deadline, processes = time.monotonic() + seconds, list(processes)
+    while not holds():
+        for process in processes:
+            if not process.is_running():
+                raise ExitedError(f"{process.name} exited before {what}:\n{process.output()[-3000:]}")
+        if time.monotonic() > deadline:
+            raise TimeoutError("\n".join([f"waiting until {what}", *(it.output()[-3000:] for it in processes)]))
+        time.sleep(pause)
 
 
 def stolen_seconds() -> float:

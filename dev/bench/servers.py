@@ -4,14 +4,13 @@ import re
 import shutil
 import socket
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from http_client import FAILURES
 from load import Answers, Load
-from processes import Process, free_port
+from processes import Process, free_port, wait_until
 from programs import output
 from report import progress
 
@@ -78,14 +77,13 @@ class Instance(Process):
         super().start()
 
     def wait_until_ready(self) -> None:
-        deadline = time.monotonic() + self.server.start_seconds
-        while self.is_running() and time.monotonic() < deadline:
-            with suppress(*FAILURES):
-                socket.create_connection(("127.0.0.1", self.port)).close()
-                if self.server.is_ready(self.port):
-                    return
-            time.sleep(0.05)
-        raise RuntimeError(f"{self.name} did not start:\n{self.output()[-3000:]}")
+        wait_until(f"{self.name} serves", self.is_ready, [self], self.server.start_seconds)
+
+    def is_ready(self) -> bool:
+        with suppress(*FAILURES):
+            socket.create_connection(("127.0.0.1", self.port)).close()
+            return self.server.is_ready(self.port)
+        return False
 
 
 @contextmanager

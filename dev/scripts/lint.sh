@@ -94,7 +94,7 @@ if [ ${#python[@]} -gt 0 ]; then
   # One file at a time, because scripts in different folders may share a name. Errors in imported files are not reported,
   # so excluded files stay excluded. Third-party packages are not installed here and have the type Any.
   for file in "${typed[@]}"; do
-    "$venv/bin/python" -m mypy --strict --follow-imports=silent --ignore-missing-imports --no-error-summary \
+    MYPYPATH=dev/bench "$venv/bin/python" -m mypy --strict --follow-imports=silent --ignore-missing-imports --no-error-summary \
       --cache-dir "$venv/mypy-cache" "$file" || failed+=("mypy $file")
   done
 fi

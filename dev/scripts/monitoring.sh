@@ -46,4 +46,4 @@ has_tools || unpack_tools
 
 promtool check rules "$root/deploy/prometheus/millrace.rules.yaml"
 promtool test rules "$root"/deploy/prometheus/tests/*.yaml
-python3 -B "$root/deploy/prometheus/tests/live.py" "$(realpath "$1")" "$work"
+PYTHONPATH=$root/dev/bench python3 -B "$root/deploy/prometheus/tests/live.py" "$(realpath "$1")" "$work"

@@ -10,11 +10,9 @@ import math
 import re
 import secrets
 import signal
-import socket
 import ssl
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -22,6 +20,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+
+from processes import Process, free_port, wait_until
 
 DEPLOY = Path(__file__).resolve().parents[2]
 RULES = DEPLOY / "prometheus/millrace.rules.yaml"
@@ -32,18 +32,12 @@ VARIABLES = {"$namespace": ".*", "$job": "millrace", "$instance": ".*", "$__rate
 EXPECTED_ALERT = "MillraceCertificateExpiresIn30Days"
 
 
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in sockets]
-
-
 class Deployment:
     def __init__(self, program: str, work: Path, stack: ExitStack) -> None:
         self.program, self.work, self.stack = program, work, stack
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: list[Process] = []
         self.token = secrets.token_hex(24)
-        *ports, self.home, self.prometheus = (f"127.0.0.1:{port}" for port in free_ports(8))
+        *ports, self.home, self.prometheus = (f"127.0.0.1:{free_port()}" for _ in range(8))
         self.http, self.peers = ports[:3], ports[3:]
         (work / "logs").mkdir()
         # Valid for 20 days, so that an alert fires.
@@ -53,10 +47,10 @@ class Deployment:
         self.client = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
 
     def start(self, name: str, *command: str) -> None:
-        with open(self.work / f"logs/{name}.log", "wb") as log:
-            process = subprocess.Popen(command, cwd=self.work, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.processes[name] = process
-        self.stack.callback(process.wait)
+        process = Process(name, self.work, list(command))
+        process.log = self.work / f"logs/{name}.log"
+        process.start()
+        self.processes.append(process)
         self.stack.callback(process.kill)
 
     def start_nodes(self) -> None:
@@ -168,12 +162,10 @@ class Deployment:
         return [series for series in data["result"] if math.isfinite(float(series["value"][1]))]
 
     def until(self, what: str, missing: Callable[[], list[str]]) -> None:
-        deadline = time.monotonic() + PATIENCE
-        while problems := missing():
-            ended = [f"{name} has exited" for name, process in self.processes.items() if process.poll() is not None]
-            if ended or time.monotonic() > deadline:
-                sys.exit("\n  ".join([f"FAILED: {what}", *(ended or problems)]))
-            time.sleep(1)
+        try:
+            wait_until(what, lambda: not missing(), self.processes, PATIENCE, pause=1)
+        except TimeoutError:
+            sys.exit("\n  ".join([f"FAILED: {what}", *missing()]))
         print(f"ok: {what}", flush=True)
 
 

@@ -4,10 +4,11 @@ import http.client
 import json
 import os
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from processes import ExitedError, Process, wait_until
 
 MILLRACE = os.environ["MILLRACE_BIN"]
 HANG_SECONDS = 120
@@ -19,7 +20,7 @@ class Cell:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.nodes: dict[int, Process] = {}
         self.token = ""
         self.settings = ""  # Of the last start, and the default for commands.
 
@@ -41,12 +42,14 @@ class Cell:
         return done.stdout
 
     def spawn(self, node: int, settings: str) -> None:
-        with self.root.with_suffix(f".{node}.log").open("w") as log:
-            environment = self.environment(node, settings)
-            self.nodes[node] = subprocess.Popen(self.command("server"), env=environment, stdout=log, stderr=log)
+        process = Process(f"node {node}", self.root.parent, self.command("server"), self.environment(node, settings))
+        process.log = self.root.with_suffix(f".{node}.log")
+        process.log.unlink(missing_ok=True)
+        process.start()
+        self.nodes[node] = process
 
     def log(self, node: int) -> str:
-        return self.root.with_suffix(f".{node}.log").read_text()[-2000:]
+        return self.nodes[node].output()[-2000:]
 
     def start(self, settings: str, nodes: int = 1, first: int = 1) -> None:
         self.settings = settings
@@ -58,18 +61,13 @@ class Cell:
 
     def kill(self) -> None:
         while self.nodes:
-            _, process = self.nodes.popitem()
-            process.kill()
-            process.wait()
+            self.nodes.popitem()[1].kill()
 
     def wait(self, what: str, holds: Callable[[], object]) -> None:
-        deadline = time.monotonic() + HANG_SECONDS
-        while not holds():
-            for node, process in self.nodes.items():
-                assert process.poll() is None, f"node {node} exited: {self.log(node)}"
-            if time.monotonic() > deadline:
-                raise TimeoutError("\n".join([f"waiting until {what}", *map(self.log, self.nodes)]))
-            time.sleep(0.03)
+        try:
+            wait_until(what, holds, self.nodes.values(), HANG_SECONDS)
+        except ExitedError as error:
+            raise AssertionError(str(error)) from None
 
     def call(self, method: str, path: str, body: object = None, node: int = 1) -> tuple[int, bytes]:
         headers = {"content-type": "application/json", "s2-basin": BASIN, "authorization": f"Bearer {self.token}"}

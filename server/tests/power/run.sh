@@ -18,5 +18,5 @@ trap 'rmdir "$TMPDIR"' EXIT
 "${isolated[@]}" bash -es -- "$@" <<'SCRIPT'
 ip link set lo up
 mount -t tmpfs tmpfs "$TMPDIR"
-/usr/bin/python3 -B test_power.py "$@"
+PYTHONPATH=../../../dev/bench /usr/bin/python3 -B test_power.py "$@"
 SCRIPT

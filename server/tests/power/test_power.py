@@ -8,6 +8,7 @@ import os
 import random
 import re
 import shutil
+import signal
 import tempfile
 import time
 import unittest
@@ -104,7 +105,8 @@ class Power(unittest.TestCase):
             if found := bool(re.search(pattern, sync)):
                 while not self.live.nodes:  # `spawn` has not returned yet.
                     time.sleep(0.01)
-                self.live.nodes[1].kill()
+                # Without waiting for its end, which needs the answer to this sync.
+                os.kill(self.live.nodes[1].pid, signal.SIGKILL)
             return found
 
         self.disk.interrupts = kills
