@@ -3,13 +3,14 @@
 # loopback.
 #
 #   dev/scripts/clients.sh PROGRAM         PROGRAM is `millrace`; `make clients` builds it
+#   dev/scripts/clients.sh PROGRAM command only S2's command
 #   dev/scripts/clients.sh PROGRAM lite    against `millrace lite` in memory, without the tests that start their own nodes
 #   dev/scripts/clients.sh PROGRAM forwarded
 #                                          against the home of an account, with all basins in a member
 #   dev/scripts/clients.sh PROGRAM durable [VITEST ARGUMENTS]
 #                                          the Durable Streams conformance suite and clients instead, in a network
-#                                          namespace with only loopback. FULL=1 adds every cut behind nginx, S2's SDKs,
-#                                          and ROUNDS rolling restarts at 1,000 appends a second.
+#                                          namespace with only loopback. FULL=1 runs the long tests instead: every cut behind
+#                                          nginx, S2's SDKs, and ROUNDS rolling restarts at 1,000 appends a second.
 #                                          `--mode locations` runs the tests of two clusters, with 6a192bc in EARLIER_BIN
 #                                          and a2e026f in OLD_ACCOUNT_BIN
 #   dev/scripts/clients.sh PROGRAM watch-kills [--streams N] [--writers N] [--kills N]
@@ -23,7 +24,7 @@
 # the tests.
 set -euo pipefail
 
-[ $# -eq 1 ] || [[ ${*:2} =~ ^(lite|forwarded|integrations)$ ]] || [[ ${2:-} =~ ^(durable|watch-kills)$ ]] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
+[ $# -eq 1 ] || [[ ${*:2} =~ ^(command|lite|forwarded|integrations)$ ]] || [[ ${2:-} =~ ^(durable|watch-kills)$ ]] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
 MILLRACE_BIN=$(realpath -- "$1")
 export MILLRACE_BIN PYTHONDONTWRITEBYTECODE=1
 
@@ -145,6 +146,11 @@ MILLRACE_TOKEN=$(od -An -N 32 -t x1 /dev/urandom | tr -d ' \n')
 export MILLRACE_TOKEN
 (umask 077; echo "$MILLRACE_TOKEN" > "$work/root-token")
 case ${2:-} in
+  command)
+    start server --data-dir "$work/data"
+    PYTHONPATH=$tests MILLRACE_URL=$MILLRACE_URL CLUSTERS=1 timeout 300 "$sdks/bin/python" -m unittest -v test_command
+    exit
+    ;;
   lite)
     start lite
     python_tests=(-m unittest -v test_accounts test_command test_sdk)

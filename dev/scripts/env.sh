@@ -18,6 +18,9 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MILLRACE_CACHE/target}"
 # the tests, so that they share one build; `make check` verifies that. They leave out jemalloc, which is slow to compile.
 DEV_BUILD=(--locked --workspace --no-default-features --features
   'millrace-metadata/probe,millrace-wal/testing,millrace-server-base/testing,millrace-server-stores/testing')
+# The same features for the tests of the crates that further -p options select.
+# shellcheck disable=SC2034
+ONE_CRATE=(--locked --no-default-features -p millrace-features)
 
 # Cargo, with the RocksDB archive for the profile that the arguments select. The archive is built if it is missing.
 cargo() {

@@ -230,12 +230,12 @@ part_scale() { ## Autoscaling from 3 to 8 to 3 nodes under load and kills; --plo
   "$jepsen" scale "$@"
 }
 
-part_cli() { ## S2's command line and SDKs, against `millrace server` and `millrace lite`
+part_cli() { ## S2's command line against `millrace server`, and with S2's SDKs against `millrace lite`
   no_arguments "$@"
   use_dev
   S2=$(dev/scripts/s2.sh --debug)
   export S2
-  dev/scripts/clients.sh "$MILLRACE_BIN"
+  dev/scripts/clients.sh "$MILLRACE_BIN" command
   dev/scripts/clients.sh "$MILLRACE_BIN" lite
 }
 
@@ -247,7 +247,7 @@ part_integrations() { ## The examples of "Use it with…": AI frameworks, Stream
   dev/scripts/clients.sh "$MILLRACE_BIN" integrations
 }
 
-part_durable-kills() { ## The same as durable-streams, with ten kills per response, every cut behind nginx, ten rolling restarts at 1,000 appends a second, and no retry of timed tests
+part_durable-kills() { ## Durable Streams clients with ten kills per response, every cut behind nginx and ten rolling restarts, and the conformance suite behind nginx
   need_namespace
   use_checks
   FULL=1 ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"

@@ -13,8 +13,7 @@ source dev/scripts/env.sh
 
 build=("${DEV_BUILD[@]}")
 case " $* " in
-  *" -p millrace-server "* | *" --package millrace-server "*) build=(--locked --no-default-features) ;;
-  *" -p"* | *" --package"*) build=(--locked) ;;
+  *" -p"* | *" --package"*) build=("${ONE_CRATE[@]}") ;;
 esac
 [ $# -gt 0 ] || set -- --tests
 # These tests start `millrace`, which Cargo does not build for another package.

@@ -1,4 +1,4 @@
-// `make durable-streams` runs these tests, and `make locations` those of that mode.
+// `make durable-streams` runs these tests, `make durable-kills` their long forms, and `make locations` those of that mode.
 
 /** Prints the line that .ci/run counts. */
 const countReporter = {
@@ -18,13 +18,13 @@ const conformance = (shape, proxy) =>
   });
 
 const oneCluster = [
-  conformance("node"),
-  conformance("cluster"),
   // Not "caching": a cache on every request turns HEAD into GET.
-  ...(process.env.FULL ? ["default", "documented"] : []).map((proxy) => conformance("node", proxy)),
+  ...(process.env.FULL
+    ? [conformance("node", "default"), conformance("node", "documented")]
+    : [conformance("node"), conformance("cluster")]),
   // Their load would disturb the suite's timing, so they come after it.
   project("clients", {
-    include: ["{clients,cuts,failover,proxy}.test.js"],
+    include: ["{cuts,failover,proxy}.test.js", ...(process.env.FULL ? [] : ["clients.test.js"])],
     execArgv: ["--experimental-eventsource"],
     testTimeout: 600_000,
     sequence: { groupOrder: 2 },
