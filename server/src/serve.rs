@@ -8,7 +8,8 @@ use millrace_server::output;
 use millrace_server_base::cgroup;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{
-    ClusterConfig, ConfigError, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig, TracesConfig,
+    ClusterConfig, ConfigError, LOG_DEFAULT, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig,
+    TracesConfig,
 };
 use millrace_server_node::node::cache::Cache;
 use millrace_server_node::node::{Ended, Node, NodeError};
@@ -35,7 +36,7 @@ pub enum Mode {
 pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
     let default = match mode {
         Mode::Dev => DEV_LOG,
-        Mode::Server | Mode::Lite => "info,openraft=warn,object_store=warn",
+        Mode::Server | Mode::Lite => LOG_DEFAULT,
     };
     if mode == Mode::Lite {
         output::log_to_stdout();

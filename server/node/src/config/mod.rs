@@ -29,6 +29,8 @@ mod durable;
 mod erasure;
 mod express;
 mod given;
+#[cfg(test)]
+mod help_tests;
 mod memory;
 mod metadata;
 mod secrets;
@@ -997,6 +999,7 @@ pub const HTTP_ADDR_DEFAULT: SocketAddr =
 const LOCATION_DEFAULT: &str = "local";
 /// Where a node keeps its data if nobody says otherwise.
 pub const DATA_DIR_DEFAULT: &str = "./millrace-data";
+pub const LOG_DEFAULT: &str = "info,openraft=warn,object_store=warn";
 
 impl NodeConfig {
     /// Without regard to the control group of this process.
