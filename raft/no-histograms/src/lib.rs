@@ -4,6 +4,8 @@
 //! by it, and shows the values only with its `runtime-stats` feature, which does not compile against this crate.
 //!
 //! Remove this once either library makes the tables optional.
+//!
+//! Cargo ignores the patch in a build from crates.io.
 
 use std::fmt;
 use std::marker::PhantomData;

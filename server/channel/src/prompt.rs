@@ -3,6 +3,8 @@
 //! A stream's first event is due at once, and later ones are merged into one per second. A stream keeps its slot for a
 //! second after each event, so the number of slots limits both memory and rate. An event without a slot is dropped:
 //! the next flush reports its stream through the outbox.
+//!
+//! A node has slots for 80,000 events a second, or 20,000 with `memory = "256MiB"`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

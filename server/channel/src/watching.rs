@@ -2,6 +2,8 @@
 //! [noted tails](crate::acked_tails) for queues.
 //!
 //! Each active stream remembers its watches until those of its basin change, so most appends read no metadata.
+//!
+//! An event waits for the acknowledgement. Durability is not enough, because a withdrawn move discards durable records.
 
 use std::collections::hash_map::Entry;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! With `--nodes` or `--locations`, it lists the nodes' directories in a file of its data directory. It keeps the file
 //! locked, which tells it from a stale one. A node in memory is known only by its URL.
+//!
+//! Only `token`, `location` and `usage` reach `dev --ephemeral`, because the other operator commands need a socket.
 
 use std::fs::{File, TryLockError};
 use std::io::Write;

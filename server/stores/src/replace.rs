@@ -3,6 +3,8 @@
 //! From the registration on, everything written to the former store counts as gone. Every Express channel ends its
 //! epoch, begins one under the new generation, and flushes what is older. Until that is done, the loss of another
 //! replica store may lose records.
+//!
+//! This is never automatic, because only an operator can tell a lost store from a wrong mount.
 
 use std::time::Duration;
 

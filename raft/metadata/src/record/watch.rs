@@ -1,4 +1,7 @@
 //! Watches, and the events that wait in their outboxes.
+//!
+//! An event counts as 24 bytes, or 32 plus the name for a deletion. Outboxes hold 256 MiB in all, and one change of the
+//! metadata may add 16 MiB.
 
 use millrace_api::config::{RetentionPolicy, StreamConfig, TimestampingMode};
 use millrace_api::durable::{Offset, Tags};

@@ -2,6 +2,8 @@
 //!
 //! Nothing can be deleted without writing first: a claim, metadata, a tombstone in the log. So the file shrinks when the
 //! volume is completely full. It does so in steps, because whatever filled the volume may take the first one too.
+//!
+//! ZFS reserves no space in advance, so there the file gives nothing back.
 
 use std::fs::OpenOptions;
 use std::io;

@@ -1,4 +1,7 @@
 //! The streams in use on this node, and the period that it can vouch for. Plain state, without I/O.
+//!
+//! Renewals are paced, so after its follower leaves, a stream can expire up to a second late per 1,000 streams with a
+//! TTL in use on that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

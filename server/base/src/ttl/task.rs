@@ -1,4 +1,7 @@
 //! The background work for TTLs: commits renewals in batches, extends this node's period, and records the uptime.
+//!
+//! The leader starts a new period after an election or the loss of a node. The periods are recorded each minute, so
+//! that restarts pause a long TTL instead of resetting it.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! The evidence for deletions by time that the leader draws from heartbeats: the cluster time and the uptime.
+//!
+//! With one voter of three down, a clock that is ahead makes new data stay longer and tokens be refused early, and any
+//! wrong clock pauses retention on streams with delete-on-empty.
 
 use futures::future::try_join_all;
 use millrace_api::bug::{Bug, planted};

@@ -1,4 +1,7 @@
 //! A read session as server-sent events, for browsers.
+//!
+//! A reader that began at the tail of an empty stream also resumes with a `reset`. A read with `count`, `bytes` or
+//! `until` that matches no record of the new stream stops without one.
 
 use axum::extract::Query;
 use axum::http::header::AUTHORIZATION;

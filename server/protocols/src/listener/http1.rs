@@ -1,4 +1,7 @@
 //! One HTTP/1.1 connection: requests one after another, bodies in both directions at once.
+//!
+//! While the node stops, a connection that is idle or still in its TLS handshake closes after half a second. A request
+//! sent at that very moment fails without being applied.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -1,4 +1,6 @@
 //! What is settled before a request's body is read: whether its sender may do such a thing, and whose memory it takes.
+//!
+//! A single gRPC append is checked this early only against its token's rates.
 
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};

@@ -1,6 +1,11 @@
 //! Decides which connection to another cluster a request may use, so that no client can hold up another.
 //!
 //! A cluster slows an upload by pausing its whole connection, and too many cancellations close one.
+//!
+//! Uploads are therefore separated by token, and share a connection only within a token family. Limits follow the
+//! request's token, because a load balancer mixes connections again. One connection per client would be too many for
+//! followers. Under a memory limit, a cluster gives one forwarding node the full upload window on at most one
+//! connection for each 64 MiB, so further sessions are slower over a long distance.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,7 @@
 //! Keeps a member's copy of the account current. Its leader long-polls the home, and any node can wait for it.
+//!
+//! A member that is further behind than the home's history copies all rows. Each reply is one command, which applies
+//! only to the cursor that it answers. The cursor includes a hash of the history, which reveals a rollback of the home.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};

@@ -1,6 +1,9 @@
 //! Limits how often one client makes a channel flush early, which writes the records of all its tenants.
 //!
 //! Requests that wait for the same flush count once. Each node counts its own clients.
+//!
+//! If no limit applies to the token, basin or stream, only exports are counted, and not those of a token whose scope
+//! covers all basins and tokens.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! Positions and leases are in the metadata, so any node serves any request. All changes go through the node's
 //! [`Dispatcher`]. [`Watches`](crate::watches::Watches) creates queues.
+//!
+//! An acknowledgement or a failure is never refused for a rate.
 
 mod claim;
 mod dispatcher;

@@ -1,4 +1,7 @@
 //! The records that `millrace append` refuses before it sends them, most because the server would.
+//!
+//! The check for timestamps needs `get-stream-config`. Quotas and the permissions for commands are not checked in
+//! advance.
 
 use anyhow::{Result, bail, ensure};
 use millrace_api::command::{Command, close_record};

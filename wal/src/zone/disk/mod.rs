@@ -17,6 +17,9 @@
 //! The log has one copy of everything, so it cannot undo damage, but it never hides any. A missing file ([`manifest`]) or
 //! records that cannot be parsed ([`scan`]) fail the open. A damaged object fails the read of it, and does no harm once
 //! it is deleted. Only the last commit before a crash cannot be told from a torn one, and is discarded with a warning.
+//!
+//! A replica store's disk has a thread of its own. Skipping that hand-over would save a few percent, but a node must
+//! outlast a disk that hangs.
 
 mod direct;
 mod directory;

@@ -1,5 +1,7 @@
 //! Forks. The shared records are copied, because frames and ciphertext are bound to their stream's ID. Until the copy is
 //! complete the fork is an import, which no other request can use.
+//!
+//! If a crash interrupts the copy, the fork's name is free again within about a minute.
 
 use std::sync::Arc;
 use std::time::Duration;
