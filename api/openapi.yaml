@@ -1042,6 +1042,7 @@ components:
       properties:
         code: {type: string}
         message: {type: string, description: "The wording may change, so match on `code`."}
+        reason: {type: string, description: "Not in S2. Tells apart some errors that share a code; see docs/reference/errors.md."}
         location: {type: string, description: "Not in S2. Where an existing basin is, if its creation named a location."}
 
     BasinConfig:

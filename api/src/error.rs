@@ -77,6 +77,36 @@ impl fmt::Display for ErrorCode {
     }
 }
 
+/// Tells apart errors that share a code. It is the optional `reason` of an error body, which S2's SDKs ignore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorReason {
+    AuditReadOnly,
+    /// The key of an encrypted stream is missing or malformed.
+    EncryptionKey,
+    /// A deleted stream keeps its name until its forks are deleted, so waiting does not free it.
+    HeldByForks,
+    /// The stream accepts only JSON.
+    NotJson,
+    StreamClosed,
+    /// A Durable Streams PUT found the stream with other settings.
+    StreamDiffers,
+    TokenExpired,
+}
+
+impl ErrorReason {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::AuditReadOnly => "audit_read_only",
+            Self::EncryptionKey => "encryption_key",
+            Self::HeldByForks => "held_by_forks",
+            Self::NotJson => "not_json",
+            Self::StreamClosed => "stream_closed",
+            Self::StreamDiffers => "stream_differs",
+            Self::TokenExpired => "token_expired",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use millrace_api::printable;
+use millrace_http_client::{self as http, http_url};
 use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_node::config::{HTTP_ADDR_DEFAULT, Settings, parse_addr};
@@ -128,12 +129,8 @@ async fn probe_local(addr: SocketAddr, timeout: Duration) -> anyhow::Result<()> 
 }
 
 fn target(text: &str) -> anyhow::Result<Url> {
-    let url = Url::parse(text).ok();
-    let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
-    let mut url = url.with_context(|| {
-        let shown = printable::without_userinfo(text);
-        format!("invalid URL {shown:?}: expected http://HOST:PORT or https://HOST:PORT")
-    })?;
+    let shown = printable::without_userinfo(text);
+    let mut url = http_url(text).map_err(|why| anyhow::anyhow!("invalid URL {shown:?}: {why}"))?;
     if url.path() == "/" {
         url.set_path("/health");
     }
@@ -141,19 +138,11 @@ fn target(text: &str) -> anyhow::Result<Url> {
 }
 
 async fn probe(url: Url, timeout: Duration, insecure: bool) -> anyhow::Result<()> {
-    // Fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().redirect(Policy::none());
-    let client = if url.scheme() == "http" {
-        // Plain HTTP must work on a machine without CA certificates.
-        client.tls_certs_only([])
-    } else {
-        client.tls_danger_accept_invalid_certs(insecure)
+    let connection = http::Settings {
+        insecure,
+        ..http::Settings::server(url.as_str())
     };
-    let client = client.build().context(
-        "failed to set up TLS; install the ca-certificates package, or set SSL_CERT_FILE to a PEM file",
-    )?;
-
+    let client = connection.client(|builder| builder.redirect(Policy::none()))?;
     let shown = printable::without_userinfo(url.as_str());
     let exchange = async {
         let response = client.get(url).send().await?;

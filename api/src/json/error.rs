@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::ErrorCode;
+use crate::error::{ErrorCode, ErrorReason};
 use crate::name::FencingToken;
 use crate::position::{SeqNum, StreamPosition};
 
@@ -14,6 +14,9 @@ pub struct ErrorBody {
     /// One of [`ErrorCode`]'s texts, or one that a newer server knows.
     pub code: Cow<'static, str>,
     pub message: String,
+    /// One of [`ErrorReason`]'s texts, or one that a newer server knows. Older servers send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Cow<'static, str>>,
 }
 
 impl ErrorBody {
@@ -21,7 +24,13 @@ impl ErrorBody {
         Self {
             code: Cow::Borrowed(code.as_str()),
             message: message.into(),
+            reason: None,
         }
+    }
+
+    pub fn with_reason(self, reason: Option<ErrorReason>) -> Self {
+        let reason = reason.map(|it| it.as_str().into());
+        Self { reason, ..self }
     }
 }
 

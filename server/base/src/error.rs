@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::FencingToken;
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::printable;
@@ -19,6 +19,7 @@ pub enum ServiceError {
         code: ErrorCode,
         message: String,
         retry_after: Option<Duration>,
+        reason: Option<ErrorReason>,
     },
     /// Only the importer may use the stream. That can last for hours, so a node does not wait for it to pass. The code
     /// `hot_server` promises that nothing was applied, which `unavailable` does not.
@@ -49,6 +50,23 @@ impl ServiceError {
             code,
             message: printable::shortened(message.into()),
             retry_after: None,
+            reason: None,
+        }
+    }
+
+    /// Only a [`Self::Code`] takes a reason.
+    pub fn with_reason(mut self, given: impl Into<Option<ErrorReason>>) -> Self {
+        if let Self::Code { reason, .. } = &mut self {
+            *reason = given.into();
+        }
+        self
+    }
+
+    pub fn reason(&self) -> Option<ErrorReason> {
+        match self {
+            Self::Code { reason, .. } => *reason,
+            Self::StreamClosed => Some(ErrorReason::StreamClosed),
+            _ => None,
         }
     }
 

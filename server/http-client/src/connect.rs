@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use millrace_api::{printable, text};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue, InvalidHeaderValue};
 use reqwest::{Certificate, Client, ClientBuilder, Version, redirect};
@@ -29,6 +29,7 @@ const FRAME_BYTES_MAX: u32 = 256 << 10;
 const JOBS_PER_CONNECTION: usize = 4;
 
 /// What the command line says about one endpoint.
+#[derive(Clone, Copy)]
 pub struct Settings<'a> {
     pub side: Side,
     pub url: &'a str,
@@ -36,7 +37,50 @@ pub struct Settings<'a> {
     pub token: Option<&'a str>,
     pub token_file: Option<&'a Path>,
     pub ca: Option<&'a Path>,
+    /// Ignored if `ca` is set.
     pub insecure: bool,
+}
+
+impl<'a> Settings<'a> {
+    /// A command's only server, without a token, and verified with the system's certificates.
+    pub fn server(url: &'a str) -> Self {
+        Self {
+            side: Side::Server,
+            url,
+            basin_url: None,
+            token: None,
+            token_file: None,
+            ca: None,
+            insecure: false,
+        }
+    }
+
+    /// A client that presents the token and trusts the certificates of these settings, with the further `options`.
+    pub fn client(&self, options: impl Fn(ClientBuilder) -> ClientBuilder) -> Result<Client> {
+        // It fails only if a provider is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let (side, ca_flag, headers) = (self.side, self.side.ca_flag(), headers(self)?);
+        let builder = || {
+            options(Client::builder())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .retry(crate::resend::transport_policy())
+                .default_headers(headers.clone())
+                .tls_danger_accept_invalid_certs(self.insecure && self.ca.is_none())
+        };
+        if let Some(path) = self.ca {
+            let trusting = || anyhow::Ok(builder().tls_certs_only(certificates(path)?).build()?);
+            return trusting().with_context(|| format!("failed to read {ca_flag} {}", path.display()));
+        }
+        let is_plain = |url: &str| url.starts_with("http:");
+        match builder().build() {
+            // Plain HTTP works on a machine without CA certificates.
+            Err(_) if is_plain(self.url) && self.basin_url.is_none_or(is_plain) => builder().tls_certs_only([]).build(),
+            built => built,
+        }
+        .with_context(|| {
+            format!("failed to set up TLS for the {side}; install ca-certificates, or set SSL_CERT_FILE to a PEM file")
+        })
+    }
 }
 
 impl Endpoint {
@@ -86,24 +130,14 @@ impl Endpoint {
             None if url == S2_ACCOUNT_URL => S2_BASIN_URL.to_owned(),
             None => url.clone(),
         };
-        let headers = headers(settings)?;
-        let ca_flag = side.ca_flag();
-        let trusted = match settings.ca {
-            Some(path) => Some(
-                certificates(path).with_context(|| format!("failed to read {ca_flag} {}", path.display()))?,
-            ),
-            // Plain HTTP works on a machine without CA certificates.
-            None if url.starts_with("http:") && basin_url.starts_with("http:") => Some(Vec::new()),
-            None => None,
+        let settings = Settings {
+            url: &url,
+            basin_url: Some(&basin_url),
+            ..*settings
         };
         let clients = (0..jobs.div_ceil(JOBS_PER_CONNECTION))
-            .map(|_| client(version, headers.clone(), trusted.clone(), settings.insecure))
-            .collect::<reqwest::Result<_>>()
-            .with_context(|| {
-                format!(
-                    "failed to set up TLS for the {side}; pass a valid {ca_flag}, or install ca-certificates"
-                )
-            })?;
+            .map(|_| settings.client(|builder| for_sessions(builder, version)))
+            .collect::<Result<_>>()?;
         Ok(Self {
             side,
             url,
@@ -116,38 +150,18 @@ impl Endpoint {
     }
 }
 
-/// Use this instead of `Client::builder`, whose `build` panics without a TLS provider.
-pub fn client_builder() -> ClientBuilder {
-    // It fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    Client::builder()
-        .connect_timeout(CONNECT_TIMEOUT)
-        .retry(crate::resend::transport_policy())
-}
-
-fn client(
-    version: Version,
-    headers: HeaderMap,
-    trusted: Option<Vec<Certificate>>,
-    insecure: bool,
-) -> reqwest::Result<Client> {
-    let builder = client_builder()
-        .default_headers(headers)
+fn for_sessions(builder: ClientBuilder, version: Version) -> ClientBuilder {
+    let builder = builder
         // A redirect would take encryption keys to another host.
         .redirect(redirect::Policy::none())
-        .tls_danger_accept_invalid_certs(insecure)
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(PING_INTERVAL)
         .http2_keep_alive_timeout(PING_INTERVAL);
-    let builder = match version {
+    match version {
         Version::HTTP_2 => builder.http2_prior_knowledge(),
         _ => builder.http1_only(),
-    };
-    match trusted {
-        Some(certificates) => builder.tls_certs_only(certificates).build(),
-        None => builder.build(),
     }
 }
 
@@ -189,15 +203,20 @@ fn certificates(path: &Path) -> Result<Vec<Certificate>> {
     Ok(found)
 }
 
+/// Parses the URL of a server. The error does not repeat it, because it may contain a password.
+pub fn http_url(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(text).ok();
+    url.filter(|url| matches!(url.scheme(), "http" | "https"))
+        .ok_or("expected http://HOST:PORT or https://HOST:PORT")
+}
+
 /// The URL in its normal form, without `/v1` and without a final slash.
 fn base_url(given: &str) -> Result<String> {
     // Braces are not part of a host name.
     const STAND_IN: &str = "basin-placeholder";
     let shown = printable::without_userinfo(given);
-    let url = Url::parse(&given.replace(BASIN_PLACEHOLDER, STAND_IN)).ok();
-    let url = url
-        .filter(|url| matches!(url.scheme(), "http" | "https"))
-        .with_context(|| format!("expected http://HOST[:PORT] or https://HOST[:PORT] (got {shown:?})"))?;
+    let url = http_url(&given.replace(BASIN_PLACEHOLDER, STAND_IN))
+        .map_err(|why| anyhow!("{why} (got {shown:?})"))?;
     ensure!(
         url.username().is_empty() && url.password().is_none(),
         "it must not contain a user or password; use an access token"
@@ -242,13 +261,9 @@ mod tests {
     fn the_basin_is_in_the_host_or_in_a_header() {
         let request = |url, basin_url| {
             let settings = Settings {
-                side: Side::Source,
-                url,
                 basin_url,
-                token: None,
-                token_file: None,
-                ca: None,
                 insecure: true,
+                ..Settings::server(url)
             };
             let endpoint = Endpoint::new(&settings, 1).unwrap();
             let request = endpoint.in_basin(&"my-basin".parse().unwrap(), Method::GET, "streams");

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::json::{self, ErrorBody};
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -82,6 +82,35 @@ impl Refusal {
         let text = &self.error.as_ref()?.code;
         ErrorCode::ALL.iter().copied().find(|code| code.as_str() == text)
     }
+
+    pub fn has_reason(&self, reason: ErrorReason) -> bool {
+        match &self.error {
+            Some(ErrorBody {
+                reason: Some(given), ..
+            }) => given == reason.as_str(),
+            Some(error) => self
+                .code()
+                .is_some_and(|code| older_server_means(reason, code, &error.message)),
+            None => false,
+        }
+    }
+}
+
+/// Recognizes the messages of the releases that send no reason.
+fn older_server_means(reason: ErrorReason, code: ErrorCode, message: &str) -> bool {
+    let (expected, words) = match reason {
+        ErrorReason::AuditReadOnly => (ErrorCode::PermissionDenied, "the audit basin is read-only"),
+        ErrorReason::EncryptionKey => (ErrorCode::BadHeader, "s2-encryption-key"),
+        ErrorReason::HeldByForks => (ErrorCode::StreamDeletionPending, "forks"),
+        ErrorReason::NotJson => (ErrorCode::Invalid, "not one JSON value"),
+        ErrorReason::StreamClosed => (ErrorCode::Invalid, "the stream is closed and accepts"),
+        ErrorReason::StreamDiffers => (ErrorCode::Invalid, "the stream already exists"),
+        ErrorReason::TokenExpired => (ErrorCode::Authn, "access token has expired"),
+    };
+    // A quoted name may contain any words.
+    let mut parts = message.split('"');
+    let mut unquoted = [parts.next(), parts.next_back()].into_iter().flatten();
+    code == expected && unquoted.any(|part| part.contains(words))
 }
 
 impl Error {
@@ -106,11 +135,8 @@ impl Error {
         matches!(self, Self::Refused(refusal) if refusal.code() == Some(code))
     }
 
-    /// Whether Millrace refused a write to its audit basin. The API has no code for that, only this message.
-    pub fn is_audit_read_only(&self) -> bool {
-        self.has_code(ErrorCode::PermissionDenied)
-            && matches!(self, Self::Refused(Refusal { error: Some(error), .. })
-                if error.message.contains("the audit basin is read-only"))
+    pub fn has_reason(&self, reason: ErrorReason) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.has_reason(reason))
     }
 
     pub(crate) fn is_from(&self, side: Side) -> bool {
@@ -121,20 +147,9 @@ impl Error {
         self.has_code(ErrorCode::StreamDeletionPending) || self.has_code(ErrorCode::BasinDeletionPending)
     }
 
-    /// Whether the server keeps a deleted stream's name for its forks, so that waiting does not free it. Only the message
-    /// says so, outside the quoted name.
+    /// Whether the server keeps a deleted stream's name for its forks, so that waiting does not free it.
     pub fn is_held_by_forks(&self) -> bool {
-        let Self::Refused(Refusal {
-            side: Side::Target | Side::Server,
-            error: Some(error),
-            ..
-        }) = self
-        else {
-            return false;
-        };
-        let mut parts = error.message.split('"');
-        let mut unquoted = [parts.next(), parts.next_back()].into_iter().flatten();
-        self.has_code(ErrorCode::StreamDeletionPending) && unquoted.any(|part| part.contains("forks"))
+        !self.is_from(Side::Source) && self.has_reason(ErrorReason::HeldByForks)
     }
 
     pub fn is_not_found(&self) -> bool {
@@ -188,6 +203,17 @@ mod tests {
         };
         assert!(is_held(r#"stream "a" is deleted, but has forks"#));
         assert!(!is_held(r#"stream "forks" is being deleted"#));
+    }
+
+    #[test]
+    fn a_reason_counts_instead_of_the_message() {
+        let has = |message, reason| {
+            let body = ErrorBody::new(ErrorCode::Invalid, message).with_reason(reason);
+            Error::refused(Side::Server, 422, json::to_vec(&body).into()).has_reason(ErrorReason::NotJson)
+        };
+        assert!(has("reworded", Some(ErrorReason::NotJson)));
+        assert!(!has("not one JSON value", Some(ErrorReason::StreamClosed)));
+        assert!(has("not one JSON value", None) && !has("reworded", None));
     }
 
     #[test]

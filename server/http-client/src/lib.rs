@@ -3,7 +3,7 @@
 //! - `copy` and the data commands send a [`Request`] to an [`Endpoint`]. [`Resend`] decides whether a failed one may be
 //!   sent again; each command decides when, and for how long.
 //! - `bench` reads its sessions with [`Messages`], but on connections of its own, and never resends.
-//! - The operator commands start from [`client_builder`], and make one attempt.
+//! - The operator commands use [`Settings::client`] directly, and make one attempt.
 
 mod connect;
 mod error;
@@ -27,7 +27,7 @@ use reqwest::{Body, Client, Method, RequestBuilder, Response, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::connect::{CONNECT_TIMEOUT, Settings, authorization, client_builder};
+pub use self::connect::{CONNECT_TIMEOUT, Settings, authorization, http_url};
 pub use self::error::{Error, Refusal, Result, Side};
 pub use self::messages::{Messages, Transport};
 pub use self::records::trim_point;

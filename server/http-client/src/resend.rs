@@ -167,8 +167,9 @@ mod tests {
                 respond.send_reset(Reason::REFUSED_STREAM);
             }
         });
-        let builder = crate::client_builder().no_proxy().tls_certs_only([]);
-        let client = builder.http2_prior_knowledge().build().unwrap();
+        let client = crate::Settings::server(&url)
+            .client(|it| it.no_proxy().http2_prior_knowledge())
+            .unwrap();
         for (method, expected) in [(Method::GET, 3), (Method::DELETE, 1)] {
             client.request(method.clone(), &url).send().await.unwrap_err();
             let attempts = std::iter::from_fn(|| methods.try_recv().ok()).count();

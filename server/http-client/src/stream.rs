@@ -1,6 +1,6 @@
 //! Requests about one stream, other than sessions.
 
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::json::{
     self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, QueueSpec, StreamConfig,
     StreamExport, StreamImport, TailResponse, WatchSpec,
@@ -193,9 +193,7 @@ impl StreamApi {
     pub async fn requires_json(&self) -> Result<bool> {
         match self.probe("not JSON").await {
             Err(error) if error.is_temporary() => Err(error),
-            Err(Error::Refused(refusal)) => Ok(refusal
-                .error
-                .is_some_and(|it| it.message.contains("not one JSON value"))),
+            Err(Error::Refused(refusal)) => Ok(refusal.has_reason(ErrorReason::NotJson)),
             answer => answer.map(|()| false),
         }
     }
@@ -213,7 +211,7 @@ impl StreamApi {
                 }
             }
             // Only nodes write to Millrace's audit log, and they do not fence it.
-            Err(error) if error.is_audit_read_only() => Ok(FencingToken::default()),
+            Err(error) if error.has_reason(ErrorReason::AuditReadOnly) => Ok(FencingToken::default()),
             Err(error) if error.has_code(ErrorCode::PermissionDenied) => Err(Error::Permanent(format!(
                 "{error}; reading a fencing token requires the append permission at the {side}"
             ))),

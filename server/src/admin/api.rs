@@ -8,11 +8,10 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
 use millrace_api::printable;
-use millrace_http_client::{CONNECT_TIMEOUT, authorization, client_builder};
+use millrace_http_client::{CONNECT_TIMEOUT, Settings};
 use millrace_server_base::socket;
-use millrace_server_base::text_file;
 use reqwest::header::HeaderMap;
-use reqwest::{Certificate, Client, Method, StatusCode, header};
+use reqwest::{Client, Method, StatusCode, header};
 use url::Url;
 
 use super::client::{self, Failure};
@@ -45,45 +44,9 @@ enum Transport {
 #[error("{0}")]
 pub struct Unavailable(String);
 
-/// Which server certificates are accepted.
-#[derive(Clone, Copy)]
-pub enum Trust<'a> {
-    System,
-    /// Those signed by a CA in this PEM file.
-    Authority(&'a Path),
-    Anybody,
-}
-
 impl Api {
-    pub fn at_url(
-        url: &Url,
-        token: Option<&str>,
-        trust: Trust<'_>,
-        timeout: Duration,
-    ) -> anyhow::Result<Self> {
-        let headers = authorization(token)
-            .context("invalid access token: it contains characters that are not allowed in an HTTP header")?;
-        let client = || client_builder().default_headers(headers.clone());
-        let built = match trust {
-            Trust::System => client().build(),
-            Trust::Anybody => client().tls_danger_accept_invalid_certs(true).build(),
-            Trust::Authority(file) => {
-                let trusting = || {
-                    let pem = text_file::read_certificates(file)?;
-                    let certificates = Certificate::from_pem_bundle(pem.as_bytes())?;
-                    anyhow::ensure!(!certificates.is_empty(), "the file contains no certificate");
-                    anyhow::Ok(client().tls_certs_only(certificates).build()?)
-                };
-                Ok(trusting().with_context(|| format!("--tls-ca {}", file.display()))?)
-            }
-        };
-        let client = match built {
-            // Plain HTTP works on a machine without CA certificates.
-            Err(_) if url.scheme() == "http" => client().tls_certs_only([]).build()?,
-            built => built.context(
-                "failed to set up TLS; install the ca-certificates package, or set SSL_CERT_FILE to a PEM file",
-            )?,
-        };
+    pub fn at_url(settings: &Settings<'_>, timeout: Duration) -> anyhow::Result<Self> {
+        let (url, client) = (Url::parse(settings.url)?, settings.client(|builder| builder)?);
         let target = printable::without_userinfo(url.as_str());
         let base = url[..url::Position::AfterPath].trim_end_matches('/');
         Ok(Self {
@@ -107,15 +70,11 @@ impl Api {
             path.display()
         );
         let (address, dir) = socket::address(path).context(unreachable.clone())?;
-        // Without root certificates, so that it works on a machine that has none.
-        let client = client_builder()
-            .unix_socket(address)
-            .no_proxy()
-            .tls_certs_only([]);
+        let settings = Settings::server("http://localhost");
         Ok(Self {
             transport: Transport::Http {
-                client: client.build()?,
-                base: "http://localhost".into(),
+                client: settings.client(|builder| builder.unix_socket(address.clone()).no_proxy())?,
+                base: settings.url.into(),
                 unreachable,
                 _socket_dir: dir,
             },

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use millrace_http_client::{self as http, http_url};
 use millrace_server_base::env::Env;
 use millrace_server_base::socket;
 use millrace_server_node::config::{ConfigError, DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, Settings};
 use millrace_server_node::data_dir::socket_in;
 use url::Url;
 
-use super::api::{Api, Trust};
+use super::api::Api;
 use super::client::NO_TIMEOUT;
 use super::dev_nodes;
 use super::reach::{ReachArgs, Scope, own_socket};
@@ -71,12 +72,13 @@ impl EndpointArgs {
         let is_insecure = self.insecure || (dev.is_some() && dev_nodes::exported_insecure());
         match dev.unwrap_or(route) {
             Route::Url(url) => {
-                let trust = match &self.tls_ca {
-                    Some(file) => Trust::Authority(file),
-                    None if is_insecure => Trust::Anybody,
-                    None => Trust::System,
+                let connection = http::Settings {
+                    token: self.token.as_deref(),
+                    ca: self.tls_ca.as_deref(),
+                    insecure: is_insecure,
+                    ..http::Settings::server(url.as_str())
                 };
-                Api::at_url(&url, self.token.as_deref(), trust, timeout)
+                Api::at_url(&connection, timeout)
             }
             Route::Socket(path) => Api::at_socket(&path, timeout),
             Route::Cluster => {
@@ -170,12 +172,6 @@ impl EndpointArgs {
             _ => own_url(settings).map(Route::Url),
         }
     }
-}
-
-fn http_url(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).ok();
-    let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
-    url.ok_or_else(|| "expected http://HOST:PORT or https://HOST:PORT".to_owned())
 }
 
 /// The address at which this machine reaches a node that listens on `listen`.

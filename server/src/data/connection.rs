@@ -8,7 +8,7 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use millrace_api::json::{self, ReadBatch, StreamConfig, StreamReconfiguration, TailResponse};
 use millrace_api::position::SeqNum;
-use millrace_http_client::{Endpoint, Error, Settings, Shared, Side, StreamApi};
+use millrace_http_client::{Endpoint, Error, Settings, Shared, StreamApi};
 use millrace_server::shell::quoted;
 use millrace_server_node::config::HTTP_ADDR_DEFAULT;
 use reqwest::Method;
@@ -90,13 +90,11 @@ impl Connection {
             }
         };
         let settings = Settings {
-            side: Side::Server,
-            url: &url,
             basin_url: self.basin_url.as_deref().or(basin_url.as_deref()),
             token: self.token.as_deref(),
-            token_file: None,
             ca: self.tls_ca.as_deref(),
-            insecure: self.insecure && self.tls_ca.is_none(),
+            insecure: self.insecure,
+            ..Settings::server(&url)
         };
         let endpoint = Endpoint::new(&settings, 1).map_err(|error| Exit::Invalid.because(error))?;
         Ok(Arc::new(endpoint.negotiated(&settings).await?))

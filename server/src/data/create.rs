@@ -3,7 +3,7 @@
 use clap::Args;
 use millrace_api::config::Patch;
 use millrace_api::durable::ContentType;
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::json::{
     ListBasinsResponse, QueueSpec, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo, StreamReconfiguration,
     WatchSpec, parse,
@@ -372,11 +372,11 @@ async fn put(args: &CreateArgs, stream: &Stream) -> Result<bool> {
     });
     match sent.await {
         Ok(response) => Ok(response.status() == StatusCode::CREATED),
-        // Only the message tells this conflict from a name that forks hold.
-        Err(Error::Refused(Refusal {
-            error: Some(error), ..
-        })) if args.if_not_exists && error.message.starts_with("the stream already exists") => {
-            note(&format!("millrace: warning: {}", error.message));
+        Err(Error::Refused(refusal))
+            if args.if_not_exists && refusal.has_reason(ErrorReason::StreamDiffers) =>
+        {
+            let message = refusal.error.map(|it| it.message).unwrap_or_default();
+            note(&format!("millrace: warning: {message}"));
             Ok(false)
         }
         Err(error) if matches!(error.status(), Some(404 | 405)) && !error.is_not_found() => Err(Exit::Other

@@ -2,8 +2,7 @@
 
 use std::fmt::Display;
 
-use millrace_api::durable::Reason;
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::json::{self, ConditionFailed};
 use millrace_http_client::{Error, Refusal};
 
@@ -53,7 +52,7 @@ impl From<Error> for Failure {
                 Exit::NotFound
             }
             _ if error.is_temporary() => Exit::Unavailable,
-            _ if is_closed(&error) => Exit::Conflict,
+            _ if error.has_reason(ErrorReason::StreamClosed) => Exit::Conflict,
             _ if error.has_code(ErrorCode::DecryptionFailed) => Exit::Denied,
             Some(401 | 403) => Exit::Denied,
             Some(409 | 412 | 416) => Exit::Conflict,
@@ -98,13 +97,8 @@ fn explain(refusal: &Refusal) -> String {
     };
     let remedy = match refusal.code() {
         Some(ErrorCode::Authn) => "; set a valid token in S2_ACCESS_TOKEN or --token",
-        _ if error.message.contains("s2-encryption-key") => "; set the key in S2_ENCRYPTION_KEY",
+        _ if refusal.has_reason(ErrorReason::EncryptionKey) => "; set the key in S2_ENCRYPTION_KEY",
         _ => "",
     };
     format!("{} ({}){remedy}", error.message, error.code)
-}
-
-/// S2's API has no code for a closed stream, only this message.
-pub fn is_closed(error: &Error) -> bool {
-    matches!(error, Error::Refused(Refusal { error: Some(body), .. }) if body.message == Reason::Closed.to_string())
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use millrace_api::command::{Command, close_record};
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::proto::{AppendInput, AppendRecord};
 use millrace_copy::Name;
 use millrace_http_client::Error;
@@ -14,7 +14,7 @@ use serde_json::json;
 use super::args::{Position, StreamPath, described};
 use super::connection::{Connection, Stream};
 use super::describe::Pages;
-use super::failure::{Exit, Failure, Result, is_closed};
+use super::failure::{Exit, Failure, Result};
 use super::retry::at_most_once;
 use super::{confirm, confirm_and_explain, note};
 
@@ -106,7 +106,7 @@ pub struct CloseArgs {
 pub async fn close(args: CloseArgs) -> Result<()> {
     let stream = existing(&args.connection, &args.stream).await?;
     match append_command(&stream, close_record()).await {
-        Err(error) if is_closed(&error) => {}
+        Err(error) if error.has_reason(ErrorReason::StreamClosed) => {}
         Err(error) if error.has_code(ErrorCode::Invalid) => {
             return Err(Exit::Other.because(format!(
                 "the server cannot close this stream: {}",

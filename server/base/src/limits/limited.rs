@@ -313,6 +313,7 @@ impl Shared {
             code: ErrorCode::RateLimited,
             message: why,
             retry_after: Some(after),
+            reason: None,
         }
     }
 }

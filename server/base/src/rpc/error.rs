@@ -173,6 +173,7 @@ mod tests {
             code: ErrorCode::HotServer,
             message: IMPORTING_MESSAGE.into(),
             retry_after: Some(Duration::from_secs(1)),
+            reason: None,
         };
         let importing = ServiceError::Importing;
         assert_eq!(status(&importing).details(), status(&coded).details());
@@ -206,6 +207,7 @@ mod tests {
             code: ErrorCode::RateLimited,
             message: "slower".into(),
             retry_after: Some(Duration::from_millis(150)),
+            reason: None,
         };
         assert_eq!(told(&error).1.retry_after_ms, Some(150));
     }

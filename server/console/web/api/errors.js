@@ -22,6 +22,8 @@ export class ApiError extends Error {
   /** @type {"read" | "append" | "change"} */
   effect = "read";
   retryAfterMs = 0;
+  /** Tells apart errors that share a code. Empty from a node of an older release, whose message is checked instead. */
+  reason = "";
   /** @type {bigint | null} */
   tail = null;
 
@@ -36,10 +38,12 @@ export class ApiError extends Error {
   }
 
   get needsKey() {
+    if (this.reason) return this.reason === "encryption_key";
     return this.code === "bad_header" && /encryption/.test(this.message);
   }
 
   get tokenExpired() {
+    if (this.reason) return this.reason === "token_expired";
     return this.code === "authn" && this.message.includes("access token has expired");
   }
 
@@ -71,7 +75,8 @@ export function errorFrom(status, text) {
   }
   // A position in the request's JSON means nothing to someone who filled in a form.
   const message = String(body.message ?? body.code).replace(/ at line \d+ column \d+$/, "");
-  if (typeof body.code === "string") return new ApiError(body.code, message);
+  if (typeof body.code === "string")
+    return Object.assign(new ApiError(body.code, message), { reason: body.reason ?? "" });
   if (body.seq_num_mismatch !== undefined) {
     return new ApiError("condition_failed", `The next sequence number is ${body.seq_num_mismatch}.`);
   }

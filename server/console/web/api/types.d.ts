@@ -105,6 +105,7 @@ export interface AppendInput {
 export interface ErrorBody {
   code?: string;
   message?: string;
+  reason?: string;
   seq_num_mismatch?: U64;
   fencing_token_mismatch?: string;
   tail?: WirePosition;

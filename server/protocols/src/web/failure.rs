@@ -140,11 +140,13 @@ fn status(error: &ServiceError) -> StatusCode {
 
 /// The API's error body, for replies, terminal frames and events.
 pub(crate) fn error_body(error: &ServiceError) -> Vec<u8> {
+    let coded =
+        |code, message: &str| json::to_vec(&ErrorBody::new(code, message).with_reason(error.reason()));
     match error {
-        ServiceError::Code { code, message, .. } => json::to_vec(&ErrorBody::new(*code, message.as_str())),
-        ServiceError::Importing => json::to_vec(&ErrorBody::new(ErrorCode::HotServer, IMPORTING_MESSAGE)),
-        ServiceError::StreamClosed => json::to_vec(&ErrorBody::new(ErrorCode::Invalid, error.to_string())),
-        ServiceError::WriterUnknown => json::to_vec(&ErrorBody::new(ErrorCode::Other, error.to_string())),
+        ServiceError::Code { code, message, .. } => coded(*code, message),
+        ServiceError::Importing => coded(ErrorCode::HotServer, IMPORTING_MESSAGE),
+        ServiceError::StreamClosed => coded(ErrorCode::Invalid, &error.to_string()),
+        ServiceError::WriterUnknown => coded(ErrorCode::Other, &error.to_string()),
         ServiceError::FencingTokenMismatch { actual } => {
             json::to_vec(&ConditionFailed::FencingTokenMismatch(actual.clone()))
         }
@@ -216,6 +218,7 @@ mod tests {
             code: ErrorCode::RateLimited,
             message: "slower".into(),
             retry_after: Some(Duration::from_millis(150)),
+            reason: None,
         };
         assert_eq!(answer(error).await.2.as_deref(), Some("150"));
     }

@@ -24,7 +24,7 @@ mod watches;
 use std::sync::Arc;
 
 use millrace_api::access::{Names, Operation, Right};
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_metadata::record::account::Account;
 use tokio::time::Instant;
@@ -170,6 +170,7 @@ impl Access {
             Some(_) if !self.ctx.caller.is_operator() => denied("only operators can access the audit basin"),
             Some(_) if operation.right() == Right::Write => {
                 denied("the audit basin is read-only; to change its retention, set audit-retention")
+                    .map_err(|error| error.with_reason(ErrorReason::AuditReadOnly))
             }
             Some(_) => Ok(()),
         }

@@ -226,6 +226,7 @@ impl Caller {
                 code,
                 message,
                 retry_after,
+                reason,
             } if !self.stream_prefix().is_empty()
                 && !matches!(code, ErrorCode::BasinNotFound | ErrorCode::BasinDeletionPending) =>
             {
@@ -235,6 +236,7 @@ impl Caller {
                     code,
                     message: message.replace(begun, "\""),
                     retry_after,
+                    reason,
                 }
             }
             error => error,

@@ -18,7 +18,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use millrace_api::bug::{Bug, planted};
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::AccessTokenId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::AccessTokenRecord;
@@ -223,6 +223,7 @@ impl Tokens {
                 ErrorCode::Authn,
                 "the access token has expired; request a new one",
             )
+            .with_reason(ErrorReason::TokenExpired)
         })
     }
 

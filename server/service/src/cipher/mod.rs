@@ -18,7 +18,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName};
 use millrace_api::config::Cipher;
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::id::StreamId;
 use zeroize::Zeroizing;
 
@@ -49,7 +49,7 @@ impl RequestKey {
         let Some(value) = headers.get(HEADER) else {
             return Ok(Self::NONE);
         };
-        let refused = |why| ServiceError::new(ErrorCode::BadHeader, format!("{HEADER} {why}"));
+        let refused = |why| bad_key(format!("{HEADER} {why}"));
         let text = value
             .to_str()
             .map_err(|_| refused("must contain only visible ASCII characters"))?
@@ -84,8 +84,10 @@ impl RequestKey {
 
     fn decode(&self, cipher: Cipher) -> Result<Zeroizing<[u8; KEY_LEN]>, ServiceError> {
         let refused = |why| {
-            let message = format!("the stream is encrypted with {}: {HEADER} {why}", cipher.name());
-            ServiceError::new(ErrorCode::BadHeader, message)
+            bad_key(format!(
+                "the stream is encrypted with {}: {HEADER} {why}",
+                cipher.name()
+            ))
         };
         let Some(text) = &self.0 else {
             return Err(refused("is required and must contain its key"));
@@ -101,6 +103,10 @@ impl RequestKey {
             _ => Err(refused("must be 32 bytes in padded base64")),
         }
     }
+}
+
+fn bad_key(message: String) -> ServiceError {
+    ServiceError::new(ErrorCode::BadHeader, message).with_reason(ErrorReason::EncryptionKey)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use millrace_api::batch::AppendBatch;
 use millrace_api::durable::require_json;
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
@@ -66,7 +66,7 @@ impl Frontend {
                 if asking.confirm().await? {
                     continue;
                 }
-                return Err(ServiceError::invalid(invalid.to_string()));
+                return Err(ServiceError::invalid(invalid.to_string()).with_reason(ErrorReason::NotJson));
             }
             let batch = self.encrypted(batch, &resolved, lookup)?;
             match self

@@ -78,6 +78,7 @@ impl Frontend {
                         "rate limit exceeded: stream_seq takes a flush, of which a client gets one per second"
                             .into(),
                     retry_after: Some(flushes::INTERVAL),
+                    reason: None,
                 });
             }
             // Whatever the owner says, the metadata show whether it has worked.

@@ -5,7 +5,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::{
     Named, Patch, ResolvedStreamConfig, StorageClass, StreamConfig, StreamReconfiguration,
 };
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
@@ -403,12 +403,15 @@ impl Frontend {
                 return ServiceError::new(ErrorCode::Unavailable, why);
             }
         }
-        let state = match stream.forks {
-            0 => "is being deleted",
-            _ => "is deleted, and its name stays taken until its forks are deleted",
+        let (state, reason) = match stream.forks {
+            0 => ("is being deleted", None),
+            _ => (
+                "is deleted, and its name stays taken until its forks are deleted",
+                Some(ErrorReason::HeldByForks),
+            ),
         };
         let message = format!("stream {:?} {state}", stream.name);
-        ServiceError::new(ErrorCode::StreamDeletionPending, message)
+        ServiceError::new(ErrorCode::StreamDeletionPending, message).with_reason(reason)
     }
 
     /// Tells the owner of an active stream that its metadata have changed, and waits until it acts on that. An owner

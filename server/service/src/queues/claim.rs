@@ -1,4 +1,4 @@
-//! A claim: waits for a lease, then reads the leased stream by its ID.
+//! A claim: waits for a lease, then reads the leased stream by its ID, because its name may be reused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -252,9 +252,13 @@ impl Queue<'_> {
 
 fn naming(stream: &StreamName, error: ServiceError) -> ServiceError {
     match error {
-        ServiceError::Code { code, message, .. } => {
-            ServiceError::new(code, format!("failed to read stream {stream:?}: {message}"))
-        }
+        ServiceError::Code {
+            code,
+            message,
+            reason,
+            ..
+        } => ServiceError::new(code, format!("failed to read stream {stream:?}: {message}"))
+            .with_reason(reason),
         error => error,
     }
 }

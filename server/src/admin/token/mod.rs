@@ -224,7 +224,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admin::api::Trust;
 
     #[tokio::test]
     async fn tokens_on_every_page_are_listed_once() {
@@ -245,8 +244,8 @@ mod tests {
             Default::default(),
         )
         .unwrap();
-        let url = format!("http://{}", server.local_addr()).parse().unwrap();
-        let api = Api::at_url(&url, None, Trust::Anybody, PATIENCE).unwrap();
+        let url = format!("http://{}", server.local_addr());
+        let api = Api::at_url(&millrace_http_client::Settings::server(&url), PATIENCE).unwrap();
         let listed = list(&api, "").await.unwrap();
         assert_eq!(
             listed.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),

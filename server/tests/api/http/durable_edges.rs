@@ -348,3 +348,28 @@ async fn a_post_creates_no_stream_without_the_permission() {
     .await
     .expect(403);
 }
+
+#[tokio::test]
+async fn errors_that_share_a_code_have_a_reason() {
+    let api = Api::new().await;
+    let append = async |body| {
+        api.post("/streams/s/records", json!({"records": [{"body": body}]}))
+            .await
+    };
+    let reason = |reply: Reply| reply.json()["reason"].clone();
+    send(&api, "PUT s", &[JSON], "").await.expect(201);
+    assert_eq!(
+        reason(send(&api, "PUT s", &[], "").await.expect(409)),
+        "stream_differs"
+    );
+    assert_eq!(reason(append("text").await), "not_json");
+    send(&api, "POST s", &[CLOSE], "").await.expect(204);
+    assert_eq!(reason(append("1").await), "stream_closed");
+    send(&api, "PUT fork", &[FORK], "").await.expect(201);
+    send(&api, "DELETE s", &[], "").await.expect(204);
+    assert_eq!(
+        reason(api.post("/streams", json!({"stream": "s"})).await),
+        "held_by_forks"
+    );
+    assert_eq!(api.get("/streams/missing").await.json().get("reason"), None);
+}

@@ -37,6 +37,7 @@ async fn an_encrypted_stream_refuses_what_is_no_key_before_anything_happens() {
                 for reply in replies(&api, path, key).await {
                     let error = reply.expect_error(400, "bad_header").json();
                     assert!(error["message"].as_str().unwrap().contains(cipher), "{error}");
+                    assert_eq!(error["reason"], "encryption_key");
                 }
             }
         }

@@ -191,6 +191,9 @@ async fn a_token_of_an_earlier_release_is_reported_as_expired_while_it_is_stored
     assert_eq!(http_get(node.http, "/v1/basins", Some(SECRET)).await.0, 200);
     sleep(ROUNDS).await;
     let (status, body) = http_get(node.http, "/v1/basins", Some(SECRET)).await;
-    assert!(status == 401 && body.contains("has expired; request"), "{body}");
+    assert!(
+        status == 401 && body.contains(r#""reason":"token_expired""#),
+        "{body}"
+    );
     node.stop().await;
 }

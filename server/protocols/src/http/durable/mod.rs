@@ -17,8 +17,9 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::{BasinName, StreamName};
+use millrace_server_base::error::ServiceError;
 use millrace_server_service::access::Access;
 use millrace_server_service::operations::durable::DurableError;
 use percent_encoding::percent_decode_str;
@@ -203,6 +204,12 @@ impl From<DurableError> for Failure {
             DurableError::Service(error) => return error.into(),
             DurableError::BadRequest(why) => (StatusCode::BAD_REQUEST, why),
             DurableError::Conflict(why) => (StatusCode::CONFLICT, why),
+            DurableError::Differs(what) => {
+                let error =
+                    ServiceError::invalid(format!("the stream already exists with a different {what}"));
+                return Self::from(error.with_reason(ErrorReason::StreamDiffers))
+                    .with_status(StatusCode::CONFLICT);
+            }
             DurableError::Gone(why) => (StatusCode::GONE, why.into()),
             DurableError::TooLarge(why) => (StatusCode::PAYLOAD_TOO_LARGE, why),
         };

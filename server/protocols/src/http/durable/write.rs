@@ -208,7 +208,7 @@ async fn create_and_append(request: &StreamRequest, post: Post) -> Result<Append
     };
     match create_with_basin(request, put).await {
         // Another request was first. The append shows whether its stream fits.
-        Ok(_) | Err(DurableError::Conflict(_)) => {}
+        Ok(_) | Err(DurableError::Conflict(_) | DurableError::Differs(_)) => {}
         Err(error) => return Err(error.into()),
     }
     Ok(request

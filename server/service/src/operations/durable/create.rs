@@ -1,4 +1,7 @@
 //! Creation. A stream that is created with records is whole or absent: it counts as missing until they are stored.
+//!
+//! A `PUT` that fails before its body is stored can leave an empty stream for about 20 seconds. S2's API shows it and
+//! it counts toward `streams`, but reads get 404 and another `PUT` replaces it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,9 +167,7 @@ impl Creation<'_> {
     fn compare(&self, state: StreamState) -> Result<(StreamState, bool), DurableError> {
         let closedness = (state.is_closed != self.put.closes).then_some("Stream-Closed");
         match self.put.difference(&state.settings()).or(closedness) {
-            Some(what) => Err(DurableError::Conflict(format!(
-                "the stream already exists with a different {what}"
-            ))),
+            Some(what) => Err(DurableError::Differs(what)),
             None => Ok((state, false)),
         }
     }

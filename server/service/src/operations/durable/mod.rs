@@ -53,6 +53,8 @@ pub enum DurableError {
     Service(ServiceError),
     BadRequest(String),
     Conflict(String),
+    /// The stream exists, but has another value for the header with this name.
+    Differs(&'static str),
     Gone(&'static str),
     TooLarge(String),
 }

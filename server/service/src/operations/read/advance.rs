@@ -172,6 +172,7 @@ impl ReadSession {
                 code: ErrorCode::Storage,
                 message: millrace_api::printable::shortened(why.to_owned()),
                 retry_after: Some(Duration::from_secs(1)),
+                reason: None,
             })
         };
         match unread {

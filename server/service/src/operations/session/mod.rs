@@ -19,6 +19,7 @@ use millrace_api::batch::{AppendBatch, Form};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::durable::require_json;
+use millrace_api::error::ErrorReason;
 use millrace_api::id::{StreamId, WriterId};
 use millrace_api::name::{BasinName, StreamName};
 use tokio::sync::{Mutex, MutexGuard};
@@ -319,7 +320,9 @@ impl AppendSession {
         frontend.audit.allow(ctx, self.commands, batch, (basin, name))?;
         frontend.require_known_commands(batch).await?;
         if self.is_json {
-            require_json(batch).map_err(|error| ServiceError::invalid(error.to_string()))?;
+            require_json(batch).map_err(|error| {
+                ServiceError::invalid(error.to_string()).with_reason(ErrorReason::NotJson)
+            })?;
         }
         let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
             // Boxed, since few sessions have limits.
