@@ -82,13 +82,17 @@ impl Reply {
         self
     }
 
-    /// An error body with nothing but a known code, which has this status, and a message.
+    /// An error body with nothing but a known code, which has this status, a message, and perhaps a reason.
     #[track_caller]
     pub fn expect_error(self, status: u16, code: &str) -> Self {
         let this = self.expect(status);
         let body = this.json();
         let members = body.as_object().expect("an object");
-        assert_eq!(members.len(), 2, "{body}");
+        assert_eq!(
+            members.len(),
+            2 + usize::from(members.contains_key("reason")),
+            "{body}"
+        );
         assert_eq!(body["code"], code, "{body}");
         assert!(
             body["message"]
