@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 
 use super::*;
 
+const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
+
 /// A server with a few telling endpoints.
 struct Served {
     server: Server,
@@ -433,8 +435,6 @@ async fn requests_that_a_starting_node_refuses_are_counted() {
 
 /// Opens an HTTP/2 connection. Returns it with the stream window and the frame size that the server announces.
 async fn announced(served: &Served) -> (TcpStream, [u32; 2]) {
-    const PREFACE_AND_SETTINGS: &[u8] =
-        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
     const INITIAL_WINDOW_SIZE: u16 = 4;
     const MAX_FRAME_SIZE: u16 = 5;
     let mut stream = served.connect().await;
@@ -496,5 +496,33 @@ async fn an_http_1_0_response_without_a_length_is_reset_unless_it_is_complete() 
             (ending != "complete").then_some(io::ErrorKind::ConnectionReset),
             "{ending}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_incomplete_long_head_takes_a_slot_in_both_versions() {
+    let cookie = format!("GET / HTTP/1.1\r\ncookie: {}", "c".repeat(18_000));
+    let without_end_headers = b"\x00\x00\x01\x01\x00\x00\x00\x00\x01\x82";
+    for sent in [
+        cookie.into_bytes(),
+        [PREFACE_AND_SETTINGS, &without_end_headers[..]].concat(),
+    ] {
+        let connection = Connection {
+            routes: Routes::new(router(), None),
+            tls: None,
+            idle_timeout: PATIENCE,
+            wide: Budget::new("wide", 8, Duration::ZERO),
+            long_heads: Some(Budget::new("long_heads", 8, Duration::ZERO)),
+            narrow_window: u32::MAX,
+            in_flight: u32::MAX,
+            streams: None,
+        };
+        let ((mut client, server), peer) = (tokio::io::duplex(1 << 16), Peer::alone());
+        client.write_all(&sent).await.unwrap();
+        let mut serving = Box::pin(connection.serve(Box::new(server), &peer));
+        tokio::time::timeout(Duration::from_secs(1), &mut serving)
+            .await
+            .unwrap_err();
+        assert_eq!(connection.long_heads.as_ref().unwrap().used(), 1);
     }
 }
