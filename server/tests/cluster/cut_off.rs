@@ -341,3 +341,27 @@ async fn a_session_on_an_owner_that_is_not_heard_any_more_goes_on_with_the_next(
     }
     cell.stop_all().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_answer_is_kept_for_a_follower_that_stalls_at_a_keep_alive() {
+    let cell = Cell::start().await;
+    let [_, name, _] = cell.stream_per_owner().await;
+    let mut follower = follower(&cell, 0, &name, None).await;
+    sleep(HEARTBEAT_MAX).await;
+    cell.cut_forward_port(1);
+    let event = follower.next().await;
+    assert!(
+        matches!(event, Some(Ok(ReadEvent::KeepAlive { .. }))),
+        "{event:?}"
+    );
+    cell.wire.heal();
+    cell.append(1, &name, "second").await.unwrap();
+    sleep(LONG).await;
+    // From now on, the record could only come from a kept answer.
+    cell.running(1).delete(&name).await;
+    sleep(LONG).await;
+    let event = follower.next().await;
+    assert!(matches!(event, Some(Err(_))), "{event:?}");
+    drop(follower);
+    cell.stop_all().await;
+}
