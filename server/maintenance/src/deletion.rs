@@ -322,6 +322,7 @@ mod tests {
         let mut deletion = delete_basin(&fixture).await;
         deletion.mark_streams(BasinId(1)).await.unwrap();
         deletion.meta.propose(close).await.unwrap();
+        deletion.node = fixture.stand_in().await;
         let round = Round::default();
         deletion.run(&round).await.unwrap();
         assert_eq!(

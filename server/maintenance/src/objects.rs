@@ -232,7 +232,7 @@ mod tests {
         }
         faults.add(Rule::new(Fault::FailBefore).op(Op::Delete).times(PAGE as u64));
         let mut task = DeadObjects {
-            node: NODE,
+            node: fixture.stand_in().await,
             env: Env::system(),
             meta: fixture.cell.meta.clone(),
             store: Arc::new(FaultStore::new(fixture.store.clone(), faults)),

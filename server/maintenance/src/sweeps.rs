@@ -205,7 +205,8 @@ mod tests {
     async fn an_orphan_goes_when_a_second_sweep_finds_it() {
         let fixture = Fixture::new().await;
         let named = fixture.flush(1, 1).await;
-        let sweeps = sweeps(&fixture);
+        let mut sweeps = sweeps(&fixture);
+        sweeps.node = fixture.stand_in().await;
         let orphan = |part| SegmentObjectId {
             part,
             ..fixture.name(SegmentOrigin::Flush, 1)

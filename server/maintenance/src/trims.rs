@@ -116,3 +116,28 @@ async fn drop_below(
     let _turn = drops.turn(size).await;
     tolerate_unread(stream, chains.drop_below(stream, point).await, drops.round).map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_server_base::env::Env;
+    use millrace_server_stores::fixture::{Fixture, STREAM};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_stands_in_only_within_the_grace_after_a_restart() {
+        let fixture = Fixture::new().await;
+        fixture.flush_a_trim(1, 1).await;
+        let node = fixture.stand_in().await;
+        for (grace, stands_in) in [(Duration::from_secs(3600), true), (Duration::ZERO, false)] {
+            let clock = CellClock::alone(Env::system().ambient);
+            let mut trims = Trims::new(node, clock, fixture.chains(), grace);
+            trims.run(&Round::default()).await.unwrap();
+            assert_eq!(trims.young.waits(STREAM, Instant::now()), stands_in);
+            assert_eq!(
+                fixture.cell.meta.state().trimmed_streams(None, 0).unwrap(),
+                [STREAM]
+            );
+        }
+    }
+}

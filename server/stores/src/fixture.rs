@@ -138,6 +138,24 @@ impl Fixture {
         fixture
     }
 
+    /// Restarts [`NODE`] beside a second node, and returns that one. Only as a stand-in does it have all the work.
+    pub async fn stand_in(&self) -> NodeId {
+        let other = NodeId(NODE.0 + 1);
+        for node in [other, NODE] {
+            let register = RegisterNode {
+                node,
+                incarnation: Incarnation(LIFE.0 + 1),
+                zone: String::new(),
+                address: String::new(),
+                proves_old_dead: false,
+                now_ms: Env::system().now_ms(),
+                replaces: None,
+            };
+            self.cell.meta.propose(register).await.unwrap();
+        }
+        other
+    }
+
     pub async fn finalize(&self) {
         let version = VERSION_MAX;
         self.cell.meta.propose(SetVersion { version }).await.unwrap();

@@ -128,8 +128,10 @@ async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
         if is_indexed {
             fixture.index().await;
         }
+        let mut retention = retention(&fixture);
+        retention.node = fixture.stand_in().await;
         let before = fixture.cell.meta.applied_index();
-        retention(&fixture).pass(&Round::default()).await.unwrap();
+        retention.pass(&Round::default()).await.unwrap();
         let entries = fixture.cell.meta.applied_index() - before;
         assert_eq!(
             entries,
