@@ -100,3 +100,24 @@ async fn packing_fails_while_the_store_denies_manifests() {
     .await;
     node.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn compaction_and_packing_pause_while_the_store_has_no_room_for_a_claim() {
+    let faults = Faults::new(7);
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = Running::in_memory(env, |settings| {
+        short_graces(settings);
+        settings.housekeeping_interval = Some(Duration::from_secs(1));
+    })
+    .await;
+    let full = Rule::new(Fault::Refuse(StoreError::Full("quota".into())));
+    faults.add(full.op(Op::Create).key(|key| key.starts_with("claims/")));
+    // Deleting the flushed chunk needs a new claim.
+    node.create(&stream("s")).await.unwrap();
+    node.append(&stream("s"), &[b"x"]).await.unwrap();
+    for task in ["compaction", "manifests"] {
+        until_it_fails(&node, task).await;
+    }
+    faults.heal();
+    node.stop().await;
+}
