@@ -148,3 +148,18 @@ fn writer(message: &grpc::Writer) -> Result<Writer, Status> {
         ))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_connection_or_a_busy_node_is_no_malformed_input() {
+        assert!(Inputs::is_malformed(&status(&ServiceError::invalid(
+            "no records"
+        ))));
+        assert!(!Inputs::is_malformed(&Status::cancelled("reset")));
+        let busy = ServiceError::new(ErrorCode::RateLimited, "no memory");
+        assert!(!Inputs::is_malformed(&status(&busy)));
+    }
+}

@@ -118,3 +118,16 @@ fn decode(message: Bytes) -> Result<AppendBatch, Failure> {
 fn bad_frame(message: impl Into<String>) -> Failure {
     ServiceError::new(ErrorCode::BadFrame, message).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_connection_or_a_busy_node_is_no_malformed_input() {
+        assert!(Inputs::is_malformed(&bad_frame("too long")));
+        assert!(!Inputs::is_malformed(&Failure::Broken));
+        let busy = ServiceError::new(ErrorCode::RateLimited, "no memory");
+        assert!(!Inputs::is_malformed(&Failure::Terminal(busy)));
+    }
+}
