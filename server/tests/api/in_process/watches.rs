@@ -1,16 +1,18 @@
-//! Prompt events that are overtaken by a deletion.
+//! Prompt events: their memory, and deletions that overtake them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
+use millrace_api::id::StreamId;
 use millrace_api::json::WatchSpec;
-use millrace_metadata::record::watch::Watch;
+use millrace_metadata::record::watch::{Event, Watch};
 use millrace_server_service::watches::Watches;
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use tokio::time::sleep;
 
-use crate::cell::{Running, internal, stream, with_store};
+use crate::cell::{Running, env, internal, stream, with_store};
 
 #[tokio::test(start_paused = true)]
 async fn a_deletion_is_repeated_after_an_event_that_was_in_flight_and_an_event_that_waited_is_dropped() {
@@ -46,6 +48,28 @@ async fn a_deletion_is_repeated_after_an_event_that_was_in_flight_and_an_event_t
             .iter()
             .filter(|it| it.contains(r#""tail":2"#) && it.contains(r#""deleted":false"#));
         assert_eq!((late.count(), count(r#""deleted":true"#)), expected, "{events:?}");
+        node.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_less_memory_has_fewer_slots_for_events() {
+    for (mib, drops) in [(256, true), (1024, false)] {
+        let node = Running::in_memory(env(), |it| it.memory = Some(ByteSize::mib(mib))).await;
+        let queues = &node.channels.prompt_events().queues;
+        for id in 1..5000 {
+            let event = Event {
+                name: stream("s"),
+                tag: 1,
+                tail: 1,
+                closed_at: None,
+                offset_tag: 1,
+                deleted: false,
+            };
+            queues.lock().push((StreamId(0), [0, 1, 2]), StreamId(id), event);
+        }
+        let dropped = queues.lock().dropped;
+        assert_eq!(dropped > 0, drops, "{mib} MiB");
         node.stop().await;
     }
 }
