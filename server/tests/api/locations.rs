@@ -451,6 +451,17 @@ fn frame(kind: u8, flags: u8, stream: &[u8], payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
+/// A short header in HPACK.
+fn field(name: &str, value: &str) -> Vec<u8> {
+    [
+        &[0, name.len() as u8],
+        name.as_bytes(),
+        &[value.len() as u8],
+        value.as_bytes(),
+    ]
+    .concat()
+}
+
 /// Puts an HTTP/2 proxy without a backend in place of the home. `answer` gets the ID of a request's stream. Returns a
 /// caller for a stream of the home, and the count of the proxy's requests.
 async fn without_backend(answer: fn(&[u8]) -> Vec<u8>) -> (TestNode, Caller, Arc<AtomicUsize>) {
@@ -524,15 +535,6 @@ async fn a_proxys_answer_is_not_taken_for_the_clusters() {
 #[tokio::test]
 async fn a_session_that_a_proxy_ends_for_its_killed_node_fails() {
     let (_member, api, _) = without_backend(|stream| {
-        let field = |name: &str, value: &str| {
-            [
-                &[0, name.len() as u8],
-                name.as_bytes(),
-                &[value.len() as u8],
-                value.as_bytes(),
-            ]
-            .concat()
-        };
         let head = [
             vec![0x88],
             field("millrace-answer", "1"),
@@ -567,6 +569,25 @@ async fn only_a_goaway_that_excludes_an_append_says_that_it_was_not_applied() {
         async || matches!(api.append(input(&["x"])).await, Err(Refusal::Code(code, _)) if code == "other"),
     )
     .await;
+}
+
+#[tokio::test]
+async fn an_append_that_an_overloaded_cluster_refuses_was_not_applied() {
+    let (_member, api, _) = without_backend(|stream| {
+        let head = [
+            field(":status", "503"),
+            field("millrace-answer", "1"),
+            field("millrace-overloaded", "true"),
+        ];
+        frame(1, 5, stream, &head.concat())
+    })
+    .await;
+    assert!(
+        api.append(input(&["x"]))
+            .await
+            .refused("hot_server")
+            .contains("is busy")
+    );
 }
 
 #[tokio::test]
