@@ -25,12 +25,14 @@ use crate::security::Follower;
 const HOME_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
+/// Between attempts while another basin has the log's name.
+const TAKEN_PAUSE: Duration = Duration::from_secs(10);
 /// How long a stopping node waits for its events, before it drains and again after its last request.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const GAPS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why the audit log is not open yet.
-type Obstacle = Arc<Mutex<Option<String>>>;
+/// The basin of the node's first audit log, and why that is not open yet.
+type Obstacle = Arc<Mutex<Option<(BasinName, String)>>>;
 
 /// Reports the events that crashes may have lost, and fails while the log is not open.
 struct Gaps {
@@ -49,7 +51,8 @@ impl BackgroundTask for Gaps {
 
     async fn run(&mut self, round: &Round) -> RoundResult {
         let obstacle = self.obstacle.lock().clone();
-        if let Some(why) = obstacle {
+        // The cluster may have changed to another log.
+        if let Some((_, why)) = obstacle.filter(|(basin, _)| self.audit.is_in(basin)) {
             round.fail(0, why);
             return Ok(());
         }
@@ -103,7 +106,8 @@ impl PendingLog {
         let mut has_warned = false;
         loop {
             let prepared = self.writer.prepare(frontend, retention).await;
-            *self.obstacle.lock() = prepared.as_ref().err().map(ToString::to_string);
+            let why = prepared.as_ref().err().map(ToString::to_string);
+            *self.obstacle.lock() = why.map(|why| (self.basin.clone(), why));
             match prepared {
                 Err(error @ AuditError::Failed { .. }) => {
                     if !std::mem::replace(&mut has_warned, true) {
@@ -119,12 +123,14 @@ impl PendingLog {
     /// The obstacle may pass only once this node serves: the account's home may need it, or forks may hold the name.
     async fn open_later(self, frontend: Arc<Frontend>, retention: Option<Keep>, stop: CancellationToken) {
         tracing::warn!(basin = %self.basin, "the audit log is not created yet; queueing its events and retrying");
-        match self.open(&frontend, retention).await {
-            Ok(()) => self.writer.run(frontend, stop).await,
-            Err(error) => {
-                tracing::error!(%error, "failed to open the audit log; its events are lost until a restart");
+        let mut has_logged = false;
+        while let Err(error) = self.open(&frontend, retention).await {
+            if !std::mem::replace(&mut has_logged, true) {
+                tracing::error!(%error, "failed to open the audit log; will retry");
             }
+            sleep(TAKEN_PAUSE).await;
         }
+        self.writer.run(frontend, stop).await;
     }
 }
 
@@ -138,7 +144,8 @@ pub(super) fn new(context: &NodeContext, security: Option<&Follower>) -> (Audit,
         return (Audit::default(), None);
     };
     let (audit, writer) = Writer::new(basin.clone(), context.node, context.env.clone());
-    let obstacle = Arc::new(Mutex::new(Some("the audit log is not created yet".to_owned())));
+    let why = "the audit log is not created yet".to_owned();
+    let obstacle = Arc::new(Mutex::new(Some((basin.clone(), why))));
     let log = PendingLog {
         basin,
         writer,

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use millrace_api::name::BasinName;
+use millrace_metadata::command::{PurgeBasin, PurgeStream};
 use millrace_server_node::config::Settings;
+use millrace_server_service::audit::Audit;
 use millrace_testkit::wait::eventually;
 use tokio::time::sleep;
 
@@ -134,6 +136,44 @@ async fn an_audit_log_that_is_being_deleted_delays_a_start_but_does_not_prevent_
         node.stop().await;
         let node = audited(Duration::from_millis(10)).await;
         assert!(has_stream(&node, "the-audit", "events"));
+        node.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_audit_log_whose_name_is_taken_after_the_start_fails_only_until_it_is_freed_or_replaced() {
+    let (audit, events) = (BasinName::new("the-audit").unwrap(), stream("events"));
+    for is_freed in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = start(dir.path(), "", slow_deletion).await;
+        node.basin = audit.clone();
+        node.ensure_basin().await;
+        node.create(&events).await.unwrap();
+        let old = node.record(&events);
+        node.frontend.delete_basin(internal(), &audit).await.unwrap();
+        node.stop().await;
+
+        let mut node = start(dir.path(), "", |it| {
+            (it.audit, it.deletion_grace) = (Some(audit.clone()), Some(HOUR));
+        })
+        .await;
+        node.basin = audit.clone();
+        // Another basin takes the name between two attempts.
+        sleep(Duration::from_millis(500)).await;
+        node.meta.propose(PurgeStream { stream: old.id }).await.unwrap();
+        node.meta.propose(PurgeBasin { basin: old.basin }).await.unwrap();
+        node.ensure_basin().await;
+        sleep(LONG).await;
+        assert!(node.has_condition("task_failing"));
+
+        if is_freed {
+            node.frontend.delete_basin(internal(), &audit).await.unwrap();
+        } else {
+            // As when a cluster's settings change.
+            node.frontend.audit().switch_to(&Audit::default());
+        }
+        eventually("it recovers", async || !node.has_condition("task_failing")).await;
+        assert_eq!(has_stream(&node, "the-audit", "events"), is_freed);
         node.stop().await;
     }
 }
