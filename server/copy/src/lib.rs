@@ -18,6 +18,8 @@ mod args;
 mod basins;
 mod copier;
 mod decide;
+#[cfg(test)]
+mod fixture;
 mod keys;
 mod listing;
 mod modes;

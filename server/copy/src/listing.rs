@@ -121,18 +121,13 @@ impl<T> Cursor<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use clap::{Args, Command, FromArgMatches};
-    use hyper::server::conn::http2;
-    use hyper::service::service_fn;
-    use hyper::{Request, Response, Uri};
-    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use hyper::Uri;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{Console, CopyArgs};
+    use crate::fixture;
 
     fn page(names: &[&str], has_more: bool) -> (Vec<StreamName>, bool) {
         (names.iter().map(|name| name.parse().unwrap()).collect(), has_more)
@@ -164,25 +159,14 @@ mod tests {
     }
 
     /// Starts an endpoint that answers only every third request for a page of streams. Returns its URL.
-    #[allow(clippy::disallowed_methods)] // `copy` has no `Env`.
     async fn endpoint(names: &'static [&str]) -> String {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(async move {
-            let (connection, _) = listener.accept().await.unwrap();
-            let requests = AtomicUsize::new(0);
-            let service = service_fn(move |request: Request<_>| {
-                let fails = request.headers().contains_key("s2-basin")
-                    && requests.fetch_add(1, Ordering::Relaxed) % 3 < 2;
-                let response = Response::builder().status(if fails { 503 } else { 200 });
-                let response = response.body(list(names, request.uri()).to_string());
-                std::future::ready(Ok::<_, Infallible>(response.unwrap()))
-            });
-            http2::Builder::new(TokioExecutor::new())
-                .serve_connection(TokioIo::new(connection), service)
-                .await
-        });
-        url
+        let requests = AtomicUsize::new(0);
+        fixture::endpoint(move |request| {
+            let fails = request.headers().contains_key("s2-basin")
+                && requests.fetch_add(1, Ordering::Relaxed) % 3 < 2;
+            (if fails { 503 } else { 200 }, list(names, request.uri()))
+        })
+        .await
     }
 
     #[tokio::test]
@@ -196,15 +180,7 @@ mod tests {
         ];
         const TARGET: [&str; 3] = ["the-name-2", "the-name-4", "the-name-6"];
         let (from, to) = (endpoint(&SOURCE).await, endpoint(&TARGET).await);
-        let line = ["copy", "--jobs=1", &from, &to];
-        let matches = CopyArgs::augment_args(Command::new("copy")).get_matches_from(line);
-        let console = Console {
-            print: |_| Ok(()),
-            note: |_| (),
-        };
-        let copier = Copier::connect(CopyArgs::from_arg_matches(&matches).unwrap(), console)
-            .await
-            .unwrap();
+        let copier = fixture::copier(&[&from, &to]).await;
         let basins = copier.source.basins().await.unwrap();
         assert_eq!(
             basins.iter().map(|basin| basin.name.as_str()).collect::<Vec<_>>(),

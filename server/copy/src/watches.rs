@@ -92,3 +92,51 @@ async fn create(
         created => created,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use reqwest::Method;
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture;
+
+    /// Fails every request in a basin with `status`. Returns its URL, and the count of attempts to create a stream.
+    async fn failing(status: u16) -> (String, Arc<AtomicUsize>) {
+        let attempts = Arc::new(AtomicUsize::new(0));
+        let counted = attempts.clone();
+        let url = fixture::endpoint(move |request| {
+            counted.fetch_add(usize::from(request.method() == Method::POST), Ordering::Relaxed);
+            if request.headers().contains_key("s2-basin") {
+                (status, json!({}))
+            } else {
+                (
+                    200,
+                    json!({"basins": [], "has_more": false, "imports_enabled": true}),
+                )
+            }
+        })
+        .await;
+        (url, attempts)
+    }
+
+    #[tokio::test]
+    async fn the_other_watches_are_tried_after_a_refusal_but_not_after_an_outage() {
+        for (status, expected) in [(403, 2), (503, 1)] {
+            let ((from, _), (to, attempts)) = (failing(status).await, failing(status).await);
+            let copier = fixture::copier(&["--retry-for=0s", &from, &to]).await;
+            *copier.watches.lock() = Vec::from(["first", "second"].map(|name| Pending {
+                basin: "the-basin".parse().unwrap(),
+                name: name.parse().unwrap(),
+                spec: WatchSpec::new("s"),
+                config: StreamConfig::default(),
+            }));
+            let error = create_pending(&copier).await.unwrap_err();
+            assert!(error.to_string().contains("the-basin/first"), "{error}");
+            assert_eq!(attempts.load(Ordering::Relaxed), expected, "{status}");
+        }
+    }
+}
