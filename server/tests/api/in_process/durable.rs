@@ -15,10 +15,10 @@ use millrace_server_service::operations::durable::{Fork, Post, Put};
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Faults, Op, Rule};
 use tempfile::NamedTempFile;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::sleep;
 
-use crate::cell::{Running, env, http_get, stream, with_store};
+use crate::cell::{Running, env, eventually, http_get, stream, with_store};
 
 const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -304,4 +304,37 @@ async fn an_http_1_0_read_that_takes_too_long_to_measure_is_whole() {
         "{status}, {} bytes",
         body.len()
     );
+}
+
+/// Compressing many pages would otherwise keep a thread to itself.
+#[tokio::test(start_paused = true)]
+async fn a_catch_up_read_lets_other_tasks_run_between_its_pages() {
+    const PAGES: u64 = 20;
+    let (dir, name) = (tempfile::tempdir().unwrap(), stream("s"));
+    let node = Running::start(dir.path(), |it| it.flush_interval = Some(Duration::from_secs(5))).await;
+    create(&node, "s", put("")).await.unwrap();
+    for _ in 0..PAGES {
+        node.append(&name, &[&b"x"[..]; 1000]).await.unwrap();
+    }
+    eventually("it is flushed", async || {
+        node.flushed_records(&name) >= PAGES * 1000
+    })
+    .await;
+    node.stop().await;
+
+    // One download now brings all pages, and they fit into the socket. The client runs on the node's thread.
+    let node = Running::start(dir.path(), |_| {}).await;
+    let mut client = env().network.connect(&node.http.to_string()).await.unwrap();
+    let request = format!(
+        "GET /b/{}/v1/stream/s HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n",
+        node.basin, node.http
+    );
+    client.write_all(request.as_bytes()).await.unwrap();
+    let (mut buffer, mut reads) = (vec![0; 1 << 20], 0_u64);
+    while client.read(&mut buffer).await.unwrap() > 0 {
+        reads += 1;
+    }
+    assert!(reads > PAGES / 2, "{reads}");
+    drop(client);
+    node.stop().await;
 }
