@@ -29,11 +29,17 @@ const STREAM_BYTES: usize = 512;
 /// One basin is kept for so many streams. Beyond that, each new one replaces another.
 const STREAMS_PER_BASIN: usize = 16;
 
-#[derive(Default)]
 pub struct Lookups(RwLock<Kept>);
+
+impl Default for Lookups {
+    fn default() -> Self {
+        Self::with_memory(within_memory(STREAMS_MAX * STREAM_BYTES))
+    }
+}
 
 #[derive(Default)]
 struct Kept {
+    streams_max: usize,
     /// Commits so far that changed something of a kind that is kept.
     commits: u64,
     by_name: HashMap<BasinName, HashMap<StreamName, Arc<StreamRecord>>>,
@@ -72,6 +78,13 @@ impl Outdated {
 }
 
 impl Lookups {
+    fn with_memory(bytes: usize) -> Self {
+        Self(RwLock::new(Kept {
+            streams_max: bytes / STREAM_BYTES,
+            ..Kept::default()
+        }))
+    }
+
     pub fn stream(&self, basin: &BasinName, name: &StreamName) -> Option<Arc<StreamRecord>> {
         self.0.read().by_name.get(basin)?.get(name).cloned()
     }
@@ -123,10 +136,11 @@ impl Lookups {
         name: &BasinName,
         read: impl FnOnce() -> Result<bool, StoreError>,
     ) -> Result<bool, StoreError> {
-        self.cached(
+        self.cached_if(
             |kept| kept.owned_basins.contains(name).then_some(true),
             read,
-            |kept, is_owned| kept.owned_basins.extend(is_owned.then(|| name.clone())),
+            |kept, _| kept.owned_basins.extend([name.clone()]),
+            |is_owned| *is_owned,
         )
     }
 
@@ -136,21 +150,12 @@ impl Lookups {
         name: &BasinName,
         read: impl FnOnce() -> Result<Option<BasinRecord>, StoreError>,
     ) -> Result<Option<BasinRecord>, StoreError> {
-        let commits = {
-            let kept = self.0.read();
-            if let Some(basin) = kept.basins.get(name) {
-                return Ok(Some(basin.clone()));
-            }
-            kept.commits
-        };
-        let found = read()?;
-        if let Some(basin) = &found {
-            let mut kept = self.0.write();
-            if kept.commits == commits {
-                kept.add_basin(basin);
-            }
-        }
-        Ok(found)
+        self.cached_if(
+            |kept| kept.basins.get(name).cloned().map(Some),
+            read,
+            |kept, basin| basin.iter().for_each(|it| kept.add_basin(it)),
+            Option::is_some,
+        )
     }
 
     pub fn version(&self, read: impl FnOnce() -> Result<Version, StoreError>) -> Result<Version, StoreError> {
@@ -163,6 +168,17 @@ impl Lookups {
         read: impl FnOnce() -> Result<T, StoreError>,
         keep: impl FnOnce(&mut Kept, T),
     ) -> Result<T, StoreError> {
+        self.cached_if(get, read, keep, |_| true)
+    }
+
+    /// A value that is not to be kept takes no write lock.
+    fn cached_if<T: Clone>(
+        &self,
+        get: impl FnOnce(&Kept) -> Option<T>,
+        read: impl FnOnce() -> Result<T, StoreError>,
+        keep: impl FnOnce(&mut Kept, T),
+        should_keep: impl FnOnce(&T) -> bool,
+    ) -> Result<T, StoreError> {
         let commits = {
             let kept = self.0.read();
             if let Some(value) = get(&kept) {
@@ -171,9 +187,11 @@ impl Lookups {
             kept.commits
         };
         let value = read()?;
-        let mut kept = self.0.write();
-        if kept.commits == commits {
-            keep(&mut kept, value.clone());
+        if should_keep(&value) {
+            let mut kept = self.0.write();
+            if kept.commits == commits {
+                keep(&mut kept, value.clone());
+            }
         }
         Ok(value)
     }
@@ -197,13 +215,9 @@ impl Lookups {
     }
 }
 
-fn streams_max() -> usize {
-    within_memory(STREAMS_MAX * STREAM_BYTES) / STREAM_BYTES
-}
-
 impl Kept {
     fn add_basin(&mut self, basin: &BasinRecord) {
-        if self.basins.len() >= streams_max() / STREAMS_PER_BASIN {
+        if self.basins.len() >= self.streams_max / STREAMS_PER_BASIN {
             let arbitrary = self.basins.keys().next().cloned();
             arbitrary.and_then(|name| self.basins.remove(&name));
         }
@@ -211,7 +225,7 @@ impl Kept {
     }
 
     fn add(&mut self, basin: &BasinName, stream: &Arc<StreamRecord>) {
-        if self.by_id.len() >= streams_max() {
+        if self.by_id.len() >= self.streams_max {
             // The first byte of an ID is random, so the neighbor is an arbitrary stream.
             let next = self.by_id.range(stream.id..).next();
             let neighbor = next.or_else(|| self.by_id.first_key_value()).map(|(id, _)| *id);
@@ -293,15 +307,29 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_basins_is_bounded_and_unknown_names_replace_none() {
-        let (model, lookups) = (Model::with_active(&[]), Lookups::default());
+    fn the_number_of_basins_follows_the_memory() {
+        let model = Model::with_active(&[]);
+        let lookups = Lookups::with_memory(3 * STREAMS_PER_BASIN * STREAM_BYTES);
         let mut basin = model.view().basin(&basin_name()).unwrap().unwrap();
-        for number in 0..2000 {
+        for number in 0..10 {
             basin.name = format!("basin-{number:04}").parse().unwrap();
             lookups.basin(&basin.name, || Ok(Some(basin.clone()))).unwrap();
-            lookups.basin(&basin_name(), || Ok(None)).unwrap();
         }
-        assert_eq!(lookups.0.read().basins.len(), STREAMS_MAX / STREAMS_PER_BASIN);
+        assert_eq!(lookups.0.read().basins.len(), 3);
+    }
+
+    #[test]
+    fn an_unknown_basin_takes_no_write_lock() {
+        let (lookups, (done, ended)) = (Lookups::default(), std::sync::mpsc::channel());
+        std::thread::scope(|scope| {
+            let _reader = lookups.0.read();
+            scope.spawn(|| {
+                lookups.basin(&basin_name(), || Ok(None)).unwrap();
+                lookups.owns_basin(&basin_name(), || Ok(false)).unwrap();
+                done.send(()).unwrap();
+            });
+            ended.recv_timeout(millrace_testkit::wait::PATIENCE).unwrap();
+        });
     }
 
     #[test]
