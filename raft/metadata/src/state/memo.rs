@@ -75,7 +75,11 @@ impl Read for Memo<'_> {
 mod tests {
     use std::cell::Cell;
 
+    use millrace_api::id::StreamId;
+
     use super::*;
+    use crate::state::table::{ReadTable, Streams};
+    use crate::state::txn::Txn;
 
     /// Counts its reads. Every row but `absent` exists, and holds its family and key.
     #[derive(Default)]
@@ -101,7 +105,14 @@ mod tests {
             let rows = Counting::default().get_many(Family::Streams, &keys).unwrap();
             assert_eq!(memo.get_many(Family::Streams, &keys).unwrap(), rows);
         }
-        assert_eq!(base.0.get(), keys.len());
+        assert_eq!(base.0.take(), keys.len());
+        let streams = [StreamId(2), StreamId(1)];
+        Txn::new(&memo).prefetch_rows::<Streams>(&streams).unwrap();
+        assert_eq!(
+            base.0.get(),
+            streams.len(),
+            "a command's prefetch reaches the memo"
+        );
     }
 
     #[test]
