@@ -4,8 +4,8 @@
 //!   for all readers, and shares the cache's memory with the pages.
 //! - Ranges are not shared within the availability zone. When several are missed in one page within a short time, as in an
 //!   export, that page is fetched instead, and through the zone. So is a page that has little else.
-//! - After a bad checksum, the range is fetched from the store for a while. The page that it was copied from may still be
-//!   bad on another node, and may have left this node's memory, so it cannot be reported there.
+//! - After a checksum error, a range comes directly from the store for a while. Its page may have come from another node,
+//!   which could send the same bad copy again.
 
 use std::collections::HashMap;
 use std::ops::Range;
