@@ -342,8 +342,7 @@ fn main() -> ExitCode {
         Command::Bugs(it) => {
             let bugs = if it.bugs.is_empty() { Bug::ALL } else { &it.bugs };
             if it.list {
-                bugs::list(bugs);
-                Ok(true)
+                bugs::list(bugs).map(|()| true).map_err(anyhow::Error::from)
             } else {
                 bugs::run(
                     bugs,

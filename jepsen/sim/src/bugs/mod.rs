@@ -22,6 +22,7 @@
 mod places;
 
 use std::fmt;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -95,13 +96,16 @@ struct Row {
 }
 
 /// Prints of each bug the rule that it breaks, and the run that it is looked for with.
-pub fn list(bugs: &[Bug]) {
+pub fn list(bugs: &[Bug]) -> io::Result<()> {
+    let mut text = String::new();
     for bug in bugs {
-        println!("{}: {}", bug.name(), bug.rule());
-        println!("    {}", place(*bug));
-        if let Some(note) = note(*bug) {
-            println!("    {note}");
-        }
+        text += &format!("{}: {}\n    {}\n", bug.name(), bug.rule(), place(*bug));
+        text.extend(note(*bug).map(|note| format!("    {note}\n")));
+    }
+    match io::stdout().write_all(text.as_bytes()) {
+        // A reader such as `head` has read enough.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
     }
 }
 
