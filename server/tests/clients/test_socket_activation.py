@@ -26,8 +26,8 @@ class SocketActivationTest(unittest.TestCase):
         self.supervisor.bind(str(self.work / "notify"))
         self.supervisor.settimeout(60)
 
-    def start(self, passed=None, name="", has_store=True):
-        command = [os.environ["MILLRACE_BIN"], "server", f"--data-dir={self.work}/data", "--log=error"]
+    def start(self, passed=None, name="", has_store=True, flags=()):
+        command = [os.environ["MILLRACE_BIN"], "server", f"--data-dir={self.work}/data", "--log=warn", *flags]
         command.append(f"--http-addr=127.0.0.1:{self.port}")
         env = {"NOTIFY_SOCKET": str(self.work / "notify"), "FDSTORE": str(int(has_store)), "LISTEN_FDNAMES": name}
         if passed:
@@ -55,15 +55,19 @@ class SocketActivationTest(unittest.TestCase):
         node.send_signal(how)
         self.assertEqual(node.wait(60), 0)
 
+    def stop_beside_a_stalled_client(self, node, how, timeout):
+        self.enterContext(socket.create_connection(("127.0.0.1", self.port))).sendall(b"GET /unfinished")
+        self.stop(node, how)
+        self.assertIn(f"timeout={timeout}", node.stderr.read().decode())
+
     def test_a_restart_keeps_the_port_and_a_stop_refuses_connections(self):
         node = self.start()
         port, name = self.stored()
-        self.enterContext(socket.create_connection(("127.0.0.1", self.port))).sendall(b"GET /unfinished")
-        self.stop(node, signal.SIGINT)
+        self.stop_beside_a_stalled_client(node, signal.SIGINT, "3s")
         waiting = self.request()
-        node = self.start(port, name)
+        node = self.start(port, name, flags=["--stop-timeout=100ms"])
         self.assertEqual(waiting.getresponse().status, 200)
-        self.stop(node, signal.SIGTERM)
+        self.stop_beside_a_stalled_client(node, signal.SIGTERM, "100ms")
         self.assertEqual(self.supervisor.recv(1024).decode().split(), ["FDSTOREREMOVE=1", f"FDNAME={name}"])
         self.assertRaises(ConnectionRefusedError, self.request)
 

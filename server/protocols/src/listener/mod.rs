@@ -160,6 +160,7 @@ impl Server {
             if !wait.is_zero() {
                 tracing::warn!(
                     connections = self.connections.len(),
+                    timeout = ?wait,
                     "shutdown timeout reached; closing the remaining connections"
                 );
             }
