@@ -1,5 +1,7 @@
 //! A node goes, and the others take over what it owned.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 
 use crate::cell::{Cell, PATIENCE, Submit, batch, internal, stream};
@@ -66,5 +68,25 @@ async fn a_planned_stop_loses_nothing_and_sessions_go_on() {
         );
         assert_eq!(all.len() as u64, sent + 3, "{name}");
     }
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_that_is_on_its_way_to_a_stopping_voter_succeeds() {
+    let mut cell = Cell::start().await;
+    let names = cell.stream_per_owner().await;
+    let through = cell.leader().await;
+    let owner = (through + 1) % 3;
+    let name = &names[owner];
+    cell.append(through, name, "opens the link").await.unwrap();
+    cell.cut_forward_port(owner);
+    let stopping = cell.nodes[owner].take().unwrap();
+    // The owner has released its channels by then.
+    let heal = async {
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        cell.wire.heal();
+    };
+    let (appended, (), ()) = tokio::join!(cell.append(through, name, "late"), stopping.stop(), heal);
+    assert_eq!(appended.unwrap().start.seq_num, 2);
     cell.stop_all().await;
 }
