@@ -345,6 +345,16 @@ async fn shutdown_lets_requests_under_way_end_and_takes_no_more() {
 }
 
 #[tokio::test]
+async fn shutdown_accepts_a_queued_connection_and_waits_for_its_tls_handshake() {
+    let served = serve_with(Some(Tls::self_signed().unwrap()), router(), 100).await;
+    // This blocks, so the connection is still in the port's queue when the shutdown begins.
+    let _queued = std::net::TcpStream::connect(served.addr).unwrap();
+    let began = tokio::time::Instant::now();
+    served.server.stop(PATIENCE).await;
+    assert!(began.elapsed() >= LAST_CALL);
+}
+
+#[tokio::test]
 async fn shutdown_cuts_what_does_not_end_in_time() {
     let (served, begun) = serve_noting_requests().await;
     let never = tokio::spawn(http_client::get(served.url("/never")));
