@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
+use millrace_api::json::WatchSpec;
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_metadata::record::watch::Watch;
@@ -18,10 +19,11 @@ use millrace_server_base::space::BALLAST_FILE;
 use millrace_server_node::config::Settings;
 use millrace_server_service::context::RequestContext;
 use millrace_server_service::watches::Watches;
+use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
 use super::durable;
-use crate::cell::{Running, env, eventually, stream, with_files};
+use crate::cell::{PATIENCE, Running, env, eventually, internal, stream, with_files};
 
 const MIB: u64 = 1 << 20;
 const VOLUME_BYTES: u64 = 80 * MIB;
@@ -55,6 +57,7 @@ impl Volume {
             settings.flush_interval = Some(flush_interval);
             settings.reader_grace = Some(Duration::from_millis(200));
             settings.housekeeping_interval = Some(Duration::from_millis(200));
+            settings.stop_timeout = Some(PATIENCE * 5);
         };
         Running::start_in(self.store.parent().unwrap(), env, hasty).await
     }
@@ -304,5 +307,44 @@ async fn watches_delay_no_deletion_and_then_catch_up_or_change_their_epoch() {
             .count();
         assert_eq!((bodies.len() - deletions, deletions), expected, "{bodies:?}");
     }
+    node.stop().await;
+}
+
+/// The clock is real, because connections in memory end with their listener.
+#[tokio::test]
+async fn a_node_that_waits_for_its_clients_at_a_stop_still_publishes_events_and_measures_its_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let mut node = volume.start(Duration::from_millis(100)).await;
+    let (name, watch) = (stream("s"), stream("w"));
+    node.create(&name).await.unwrap();
+    let spec = Watch::requested(Some(WatchSpec::new("s")), None)
+        .unwrap()
+        .unwrap();
+    Watches::of(&node.frontend)
+        .ensure(internal(), &node.basin, watch.clone(), Default::default(), spec)
+        .await
+        .unwrap();
+    eventually("the first epoch", async || node.tail(&watch).await > 0).await;
+    let mut client = volume
+        .system
+        .network
+        .connect(&node.http.to_string())
+        .await
+        .unwrap();
+    client.write_all(b"GET /unfinished").await.unwrap();
+    node.begin_stop();
+    node.lifecycle.drained().await;
+
+    assert!(takes(&node, &name).await);
+    eventually("the event", async || {
+        node.all_bodies(&watch).await.concat().contains(r#""tail":1"#)
+    })
+    .await;
+    volume.foreign_bytes.store(VOLUME_BYTES, SeqCst);
+    eventually("a refusal", async || !takes(&node, &name).await).await;
+    volume.foreign_bytes.store(0, SeqCst);
+    eventually("an append", async || takes(&node, &name).await).await;
+    drop(client);
     node.stop().await;
 }
