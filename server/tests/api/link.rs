@@ -18,10 +18,10 @@ use millrace_api::access::Scope;
 use millrace_server_base::env::Env;
 use millrace_server_service::clusters::PEER_PATH;
 use millrace_testkit::http_client;
-use millrace_testkit::wait::eventually;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
 use crate::cell::http_get;
@@ -42,7 +42,7 @@ struct Faults {
     /// Answers everything with 404, like a proxy that no longer knows the name.
     is_misrouted: AtomicBool,
     connections: AtomicUsize,
-    /// Fails the next request about a stream.
+    /// Fails the next request about a stream. A long poll waits first, as before a timeout.
     fails_once: AtomicBool,
 }
 
@@ -64,6 +64,9 @@ async fn pass(
         return StatusCode::NOT_FOUND.into_response();
     }
     if parts.uri.path().contains("/streams/") && faults.fails_once.swap(false, Relaxed) {
+        if parts.uri.query().is_some_and(|it| it.contains("wait=")) {
+            sleep(Duration::from_secs(1)).await;
+        }
         return StatusCode::BAD_GATEWAY.into_response();
     }
     let is_poll = is_call("poll");
@@ -195,6 +198,9 @@ async fn a_lost_read_is_sent_again_but_no_append() {
         .refused("other");
     faults.fails_once.store(true, Relaxed);
     assert_eq!(api.tail().await.seq_num, 0);
+    faults.fails_once.store(true, Relaxed);
+    let polled = timeout(PATIENCE / 2, api.bodies("seq_num=0&wait=60")).await;
+    assert!(polled.expect("the second long poll does not wait").is_empty());
 }
 
 #[tokio::test]
