@@ -92,9 +92,14 @@ pub async fn upgrades(
 }
 
 impl Pass {
-    /// When an earlier release stops, it resets the connections that it has not accepted yet.
-    fn excuses(&self, error: &str) -> bool {
-        self.to == Release::Later && error.ends_with("connection reset")
+    /// When an earlier release stops, it resets the connections that it has not accepted yet. That fails one
+    /// unary append at most. Sessions and followers send nothing that they cannot repeat on a new connection.
+    fn excuses(&self, noticed: &Noticed) -> bool {
+        let is_reset = |error: &String| error.ends_with("connection reset");
+        self.to == Release::Later
+            && noticed.client == "appends"
+            && noticed.errors.values().sum::<u64>() == 1
+            && noticed.errors.keys().all(is_reset)
     }
 }
 
@@ -103,7 +108,7 @@ impl Upgrades {
     pub fn is_good(&self, pause_max: Duration) -> bool {
         let is_fine = |pass: &Pass| {
             pass.nodes.iter().flatten().all(|noticed| {
-                noticed.errors.keys().all(|error| pass.excuses(error))
+                (noticed.errors.is_empty() || pass.excuses(noticed))
                     && Duration::from_millis(noticed.pause_ms) <= pause_max
             })
         };
@@ -125,11 +130,11 @@ impl fmt::Display for Pass {
         if self.moves > 0 {
             write!(f, "  {} moves", self.moves)?;
         }
-        for (node, Noticed { client, errors, .. }) in
+        for (node, noticed @ Noticed { client, errors, .. }) in
             nodes().flat_map(|(node, noticed)| noticed.iter().map(move |it| (node, it)))
         {
             for (error, times) in errors {
-                let verdict = if self.excuses(error) {
+                let verdict = if self.excuses(noticed) {
                     "earlier release"
                 } else {
                     "WRONG"
@@ -200,10 +205,20 @@ mod tests {
         assert!(!lost.is_good(second));
         let failed = one_pass(vec![vec![noticed(20, &["broken"])]]);
         assert!(!failed.is_good(second));
-        let mut reset = one_pass(vec![vec![noticed(20, &["connection lost: connection reset"])]]);
-        assert!(reset.is_good(second));
-        reset.passes[0].to = Release::Earlier;
-        assert!(!reset.is_good(second));
+        for (to, client, times, is_good) in [
+            (Release::Later, "appends", 1, true),
+            (Release::Later, "appends", 2, false),
+            (Release::Later, "session", 1, false),
+            (Release::Earlier, "appends", 1, false),
+        ] {
+            let mut reset = one_pass(vec![vec![Noticed {
+                client,
+                pause_ms: 20,
+                errors: [("connection lost: connection reset".to_owned(), times)].into(),
+            }]]);
+            reset.passes[0].to = to;
+            assert_eq!(reset.is_good(second), is_good, "{reset:?}");
+        }
         let told = |upgrades: Upgrades| upgrades.passes[0].to_string();
         assert!(told(failed).contains("node 1, 2 times: broken"));
         assert!(told(fine()).contains("appends 1000 ms (node 2)"));

@@ -14,8 +14,15 @@ const [ROUNDS, APPENDS_PER_SECOND, WRITERS] = FULL ? [Number(process.env.ROUNDS)
 const NGINX_AVOIDS_MS = 11_000;
 /** Without `option redispatch`, HAProxy gives up on a node that refuses connections for three seconds. */
 const outlastedHaproxy = ({ status, message, ms }) => status === 503 && message.includes("No server") && ms > 2900;
+/** A stopping node keeps idle connections for this long. */
+const LAST_CALL_MS = 500;
+/** The periods in which a node of the cluster may have closed idle connections. */
+const idleCloses = [];
 /** The node has closed an idle connection just as HAProxy reused it. HAProxy then closes the client's. */
-const metIdleClose = ({ reused, message }) => reused && message.includes("socket hang up");
+const metIdleClose = ({ reused, message, at, ms }) =>
+  reused &&
+  message.includes("socket hang up") &&
+  idleCloses.some(({ from, to }) => Date.parse(at) <= to && Date.parse(at) + ms >= from);
 
 /** Starts an answer that goes on until its `isOver` is set. */
 function startAnswer(adapter, route) {
@@ -113,7 +120,9 @@ describe("three nodes", async () => {
       // nginx needs one other node that it does not avoid.
       const other = startedAt.get((index + 1) % cell.nodes.length);
       if (other) await sleep(Math.max(0, other + NGINX_AVOIDS_MS - performance.now()));
+      const from = Date.now() + LAST_CALL_MS;
       await node.kill("SIGTERM");
+      idleCloses.push({ from, to: Date.now() });
       await node.start();
       startedAt.set(index, performance.now());
       await allProgress();
