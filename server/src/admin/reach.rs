@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use millrace_server_base::env::Env;
+use millrace_server_base::socket;
 use millrace_server_node::config::{
     CLUSTER_NAME_DEFAULT, ConfigError, DATA_DIR_DEFAULT, MetadataMode, Settings, parse_addr, parse_peers,
     tls_files,
@@ -14,6 +15,7 @@ use millrace_server_node::data_dir::socket_in;
 
 use super::client::{Client, Reach};
 use super::dev_nodes;
+use crate::output;
 
 /// The node that is asked if the settings name a cluster but none of its addresses.
 const NODE_DEFAULT: &str = "127.0.0.1:9080";
@@ -216,7 +218,14 @@ fn at_data_dir(dir: &Path, scope: Scope) -> Result<Reach, ConfigError> {
     }
     if nodes.is_empty() {
         let location = below.first().inspect(|node| node.note_if_location());
-        return at_socket(&socket_in(location.map_or(dir, |node| node.data_dir.as_path())));
+        let path = socket_in(location.map_or(dir, |node| node.data_dir.as_path()));
+        if dev_nodes::exported_url().is_some() && !socket::is_served(&path) {
+            output::note(
+                "millrace: this command cannot reach `dev --ephemeral`, which has no data directory; \
+                 run `dev` without that flag\n",
+            );
+        }
+        return at_socket(&path);
     }
     Ok(Reach {
         cluster: dev_nodes::CLUSTER.to_owned(),

@@ -72,6 +72,8 @@ async fn commands_find_a_node_in_memory_by_the_exported_url() {
         ))
         .await;
     ran.assert_prints("healthy");
+    let ran = shell.run(&format!("{PRELUDE}; $M storage verify")).await;
+    ran.assert_fails("cannot reach `dev --ephemeral`");
     let ran = shell
         .run(&format!("{PRELUDE}; unset MILLRACE_EPHEMERAL_URL; $M token list"))
         .await;
