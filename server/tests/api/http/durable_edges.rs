@@ -294,9 +294,11 @@ async fn a_log_shipper_creates_its_stream_and_gets_one_message_per_line_only_if_
         "POST s?create-stream=true&json-lines=true",
         "{\"a\":1}\r\n\n[2]\n",
     );
-    send(&api, "POST s?create-stream=true", &[JSON], "{")
-        .await
-        .expect(400);
+    for invalid in ["{", "[]"] {
+        send(&api, "POST s?create-stream=true", &[JSON], invalid)
+            .await
+            .expect(400);
+    }
     send(&api, line, &ndjson, "\n").await.expect(400);
     for line in ["POST s", "POST s?json-lines=true", "POST s?create-stream=false"] {
         send(&api, line, &ndjson, body).await.expect(404);
