@@ -62,6 +62,29 @@ async fn token_settings_without_auth_start_with_a_warning() -> Result<()> {
 }
 
 #[tokio::test]
+async fn misspelled_prefixes_in_the_limits_and_init_files_start_with_a_warning() -> Result<()> {
+    let scratch = Scratch::new("prefixes")?;
+    let (limits, init) = (
+        scratch.path().join("limits.toml"),
+        scratch.path().join("init.toml"),
+    );
+    std::fs::write(&limits, "[streams.'test-basin/logs/']")?;
+    let watch = "{ name = 'inbox', watch = { prefix = 'logs/*' } }";
+    std::fs::write(
+        &init,
+        format!("basins = [{{ name = 'test-basin', streams = [{watch}] }}]"),
+    )?;
+    let node = Node::local(scratch.path(), "node").with([
+        format!("--limits={}", limits.display()),
+        format!("--init-file={}", init.display()),
+    ]);
+    let said = node.start().await?.stop().await?;
+    assert!(said.contains("matches only this exact name"), "{said}");
+    assert!(said.contains("is taken literally"), "{said}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_new_data_directory_is_private_and_an_existing_one_keeps_its_mode() -> Result<()> {
     let scratch = Scratch::new("modes")?;
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
