@@ -120,7 +120,8 @@ fn transports(row: &Row) -> Vec<Transport> {
 
 impl Checker {
     async fn new(addr: SocketAddr, member: Option<Caller>) -> Self {
-        let (root, anybody) = (Caller::at(addr).with_token(ROOT), Caller::at(addr));
+        let caller = || Caller::at(addr).with(|it| it.waits_for_home = true);
+        let (root, anybody) = (caller().with_token(ROOT), caller());
         let revoked = issue(&root, "revoked", &Scope::all().into()).await;
         root.ok(Call::RevokeToken("revoked".into())).await;
         let expired = short_lived(&root, json!({"id": "expired", "scope": Scope::all()}), 200).await;
@@ -181,8 +182,7 @@ impl Checker {
         let sent = async {
             loop {
                 match world.send(api).boxed_local().await {
-                    // A member waits only a second for its home, which a busy machine can exceed.
-                    Err(Refusal::Code(_, why)) if why.contains("home is unreachable") => {}
+                    Err(refusal) if refusal.is_from_slow_home() => {}
                     outcome => return outcome,
                 }
             }

@@ -24,7 +24,9 @@ use millrace_api::json::AppendAck;
 use millrace_api::position::StreamPosition;
 use millrace_api::proto::{AppendInput, ReadBatch};
 use millrace_testkit::http_client;
+use millrace_testkit::wait::PATIENCE;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
@@ -115,6 +117,8 @@ pub struct Caller {
     pub basin: String,
     pub stream: String,
     pub options: Options,
+    /// Repeats a [call](Self::call) that a member has refused because its home was slow.
+    pub waits_for_home: bool,
     token: Option<String>,
     connections: Arc<Connections>,
     /// The SDKs are built for one token.
@@ -178,6 +182,7 @@ impl Caller {
             basin: unique("basin"),
             stream: "s".into(),
             options: Options::default(),
+            waits_for_home: false,
             token: None,
             connections: Arc::new(connections),
             sdks: Arc::default(),
@@ -266,7 +271,13 @@ impl Caller {
         if matches!(call, Call::CheckTail) && self.options.stream_config.is_some() && !is_grpc {
             return Err(Refusal::Unsupported);
         }
-        dispatch!(call(self, call)).await.map(call::without_nulls)
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match dispatch!(call(self, call.clone())).await {
+                Err(it) if self.waits_for_home && it.is_from_slow_home() && Instant::now() < deadline => {}
+                outcome => return outcome.map(call::without_nulls),
+            }
+        }
     }
 
     pub async fn ok(&self, call: Call) -> Value {

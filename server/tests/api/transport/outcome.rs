@@ -18,6 +18,13 @@ pub enum Refusal {
     Unsupported,
 }
 
+impl Refusal {
+    /// A member waits only a second for its home, which a busy machine can exceed.
+    pub fn is_from_slow_home(&self) -> bool {
+        matches!(self, Self::Code(_, why) if why.contains("account's home") && why.contains("; retry"))
+    }
+}
+
 /// What accompanies an error code. Only `other` may have had an effect.
 pub struct Mapping {
     pub http: u16,
