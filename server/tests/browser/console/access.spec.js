@@ -33,6 +33,12 @@ test("a token that can only read opens its stream by name, and each refusal is e
   }
 });
 
+test("a console whose code fails to load says what to do", async ({ ui, page, cluster }) => {
+  await page.route("**/console/api/http.js", (route) => route.abort());
+  await ui.open(cluster, "", null);
+  await expect(page.getByText("reload the page")).toBeVisible();
+});
+
 test("an expired or revoked token leads to sign-in and back", async ({ ui, page, cluster, api, stream }) => {
   await stream.append(["a"]);
   const { id, token } = await stream.token(["read"]);

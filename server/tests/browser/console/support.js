@@ -1,4 +1,4 @@
-import { test as base, expect, streamPath } from "../support/fixtures.js";
+import { test as base, expect, keepLogs, streamPath } from "../support/fixtures.js";
 
 export { expect, hold, streamPath, uniqueName } from "../support/fixtures.js";
 
@@ -67,6 +67,10 @@ export const test = base.extend({
   ui: async ({ page }, use) => {
     const problems = [];
     let origin;
+    let log = "";
+    page.on("requestfailed", (request) => {
+      log += `${request.url()}: ${request.failure()?.errorText}\n`;
+    });
     page.on("pageerror", (error) => problems.push(error.stack));
     page.on("request", (request) => {
       const url = new URL(request.url());
@@ -81,6 +85,7 @@ export const test = base.extend({
       addEventListener("securitypolicyviolation", (event) => reportError(new Error(`CSP: ${event.violatedDirective}`))),
     );
     await use(new Console(page));
+    await keepLogs("failed-requests", [{ log }]);
     expect(problems).toEqual([]);
   },
 
