@@ -2,6 +2,7 @@
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, StreamId};
+use millrace_api::position::Timestamp;
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_wal::ChunkId;
 use tokio::task::{JoinError, JoinSet};
@@ -22,19 +23,22 @@ pub struct Flushing {
     kind: FlushKind,
     /// The flush under way commits when this slot is acknowledged, and waits for the token to hear of it.
     awaits: Option<(ChunkSeq, CancellationToken)>,
+    /// The oldest record in the chunks of earlier owners, until a flush has released them.
+    oldest_replayed: Option<Timestamp>,
 }
 
 /// How a flush has ended: also by a panic.
 pub type Outcome = Result<Result<Done, FlushError>, JoinError>;
 
 impl Flushing {
-    pub fn new(flusher: Flusher, garbage: Garbage) -> Self {
+    pub fn new(flusher: Flusher, garbage: Garbage, oldest_replayed: Option<Timestamp>) -> Self {
         Self {
             flusher,
             garbage,
             under_way: JoinSet::new(),
             kind: FlushKind::Ordinary,
             awaits: None,
+            oldest_replayed,
         }
     }
 
@@ -108,9 +112,13 @@ impl ChannelTask {
         let span = tracing::info_span!(target: WORK, parent: None, "flush", millrace.channel = i64::from(channel.0),
             millrace.epoch = epoch.0 as i64, millrace.streams = plan.streams.len() as i64,
             millrace.kind = plan.kind.name());
-        self.flushing
-            .under_way
-            .spawn(async move { flusher.flush(channel, epoch, plan, durable).traced(span).await });
+        let replayed = self.flushing.oldest_replayed;
+        self.flushing.under_way.spawn(async move {
+            flusher
+                .flush(channel, epoch, plan, durable, replayed)
+                .traced(span)
+                .await
+        });
     }
 
     /// A flush has ended. The channel ends too if it cannot flush any more.
@@ -120,6 +128,9 @@ impl ChannelTask {
                 let released = self.state.flushed(seq, log_index);
                 self.stats.flushed(self.flushing.kind, released.len());
                 self.flushing.garbage.release(released);
+                if self.flushing.kind == FlushKind::Ordinary {
+                    self.flushing.oldest_replayed = None;
+                }
                 None
             }
             Ok(Err(error)) => match self.later_epoch() {

@@ -30,7 +30,7 @@ use millrace_api::command::StoredCommand;
 use millrace_api::id::{
     ChannelId, ChunkSeq, Epoch, Incarnation, NodeId, Nonce, StreamId, StreamletId, WriterId, ZoneGen,
 };
-use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::proto;
 use millrace_metadata::command::{ActivateChannel, AssignChannel, SealEpoch};
 use millrace_metadata::error::StoreError;
@@ -85,6 +85,8 @@ pub struct TakenOver {
     pub deleting: Vec<(StreamId, StreamletId)>,
     /// Every record in the chunks before it is in segments.
     pub checkpoint: ChunkId,
+    /// The oldest timestamp of a record in the chunks from the checkpoint on. Chunks have no time of their own.
+    pub oldest_replayed: Option<Timestamp>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -173,6 +175,7 @@ pub async fn take_over(
             bytes: fold.bytes,
             at_once: record.epochs.iter().any(|(_, state)| state.gens != record.gens),
         };
+        let oldest_replayed = fold.oldest;
         let Finished {
             streams,
             brought,
@@ -190,6 +193,7 @@ pub async fn take_over(
             writer,
             written,
             deleting,
+            oldest_replayed,
         });
     }
     Err(RecoveryError::Contended)
@@ -384,6 +388,8 @@ struct Fold {
     broken: Option<RecoveryError>,
     /// Total size of the frames that are in no segment.
     bytes: u64,
+    /// The oldest timestamp of any record, also of a deleted stream.
+    oldest: Option<Timestamp>,
     now: Instant,
 }
 
@@ -443,12 +449,21 @@ impl Fold {
             stamps: BTreeMap::new(),
             broken,
             bytes: 0,
+            oldest: None,
             now,
         }
     }
 
     /// Adds the frames of a chunk.
     fn chunk(&mut self, chunk: ChunkId, footer: &Arc<Footer>) {
+        let records = footer
+            .entries
+            .iter()
+            .filter(|it| it.header.kind == FrameKind::Records);
+        self.oldest = records
+            .map(|it| it.header.first_timestamp)
+            .chain(self.oldest)
+            .min();
         for (index, entry) in footer.entries.iter().enumerate() {
             if let Err(error) = self.frame(chunk, footer, index, entry) {
                 self.broken.get_or_insert(error);

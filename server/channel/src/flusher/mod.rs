@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
+use millrace_api::position::Timestamp;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin, TENTATIVE_PART};
 use millrace_metadata::command::{CommitFlush, FlushedObject};
 use millrace_metadata::query::Slot;
@@ -77,7 +78,12 @@ pub struct Flusher {
     /// Has a token for each upload that has failed for [`FAILING_AFTER`].
     failing: TaskTracker,
     /// When each running flush began.
-    began: Arc<Mutex<BTreeMap<(ChannelId, Epoch), Instant>>>,
+    began: Arc<Mutex<BTreeMap<(ChannelId, Epoch), Began>>>,
+}
+
+struct Began {
+    at: Instant,
+    oldest_replayed: Option<Timestamp>,
 }
 
 /// Removes a flush from [`Flusher::began`], however it ends.
@@ -133,8 +139,12 @@ impl Flusher {
         epoch: Epoch,
         mut plan: FlushPlan,
         durable: CancellationToken,
+        oldest_replayed: Option<Timestamp>,
     ) -> Result<Done, FlushError> {
-        self.began.lock().insert((channel, epoch), Instant::now());
+        let at = Instant::now();
+        self.began
+            .lock()
+            .insert((channel, epoch), Began { at, oldest_replayed });
         let _running = Running(self, (channel, epoch));
         let mut done = Done {
             seq: plan.seq,
@@ -252,12 +262,21 @@ impl Flusher {
         !self.failing.is_empty()
     }
 
-    /// The age and the channel of the oldest running flush.
-    pub fn oldest(&self) -> Option<(Duration, ChannelId)> {
-        let began = self.began.lock();
-        began
+    /// The age and the channel of the oldest backlog whose flush has run for longer than `patience`.
+    ///
+    /// Records from before a takeover count from their timestamps, so that the age does not start again with each owner.
+    /// A client that sets old timestamps makes it too high.
+    pub fn oldest_stuck(&self, patience: Duration) -> Option<(Duration, ChannelId)> {
+        let now_ms = self.clock.later_ms();
+        let age = |began: &Began| {
+            let replayed_ms = began.oldest_replayed.map_or(0, |ms| now_ms.saturating_sub(ms));
+            began.at.elapsed().max(Duration::from_millis(replayed_ms))
+        };
+        let running = self.began.lock();
+        running
             .iter()
-            .map(|((channel, _), at)| (at.elapsed(), *channel))
+            .filter(|(_, began)| began.at.elapsed() > patience)
+            .map(|((channel, _), began)| (age(began), *channel))
             .max()
     }
 

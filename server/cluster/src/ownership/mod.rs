@@ -425,7 +425,11 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         waiting: Waiting::default(),
         lease: parts.lease.clone(),
         stuck_after: parts.in_cluster.then_some(STUCK_AFTER),
-        flushing: Flushing::new(parts.flusher.clone(), parts.garbage.clone()),
+        flushing: Flushing::new(
+            parts.flusher.clone(),
+            parts.garbage.clone(),
+            taken.oldest_replayed,
+        ),
         confirmed: None,
     };
     task.flushing.release_before(taken.checkpoint);

@@ -108,7 +108,7 @@ impl ErasureStatus {
             ));
         }
         // A trim reaches the metadata with a flush.
-        if let Some((age, channel)) = self.flusher.oldest().filter(|(age, _)| *age > self.own.delays) {
+        if let Some((age, channel)) = self.flusher.oldest_stuck(self.own.delays) {
             let what = format!("channel {channel} is not flushed; see the node's log for the cause");
             pending.push((now_ms.saturating_sub(millis(age)), what));
         }

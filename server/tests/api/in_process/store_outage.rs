@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
-use millrace_server_node::config::MetadataMode;
+use millrace_server_node::config::{EraseWithin, MetadataMode, Settings};
 use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ReadRange, StoreError, ZoneStore};
 
-use crate::cell::{Running, eventually, settings, stream, with_store};
+use crate::cell::{Running, eventually, http_get, settings, stream, with_faults, with_store};
 
 /// A node with the stream `s`.
 async fn start(faults: &Faults, append_timeout: Duration) -> Running {
@@ -204,5 +204,38 @@ async fn a_store_that_denies_deletes_shows_in_the_task_metrics_and_as_a_conditio
     faults.heal();
     eventually("it recovers", async || !node.has_condition("task_failing")).await;
     assert_eq!(metric("backlog", "chunk-gc").await, 0);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_flush_is_reported_and_makes_a_trim_overdue_despite_a_restart() {
+    let (dir, faults, name) = (tempfile::tempdir().unwrap(), Faults::new(7), stream("s"));
+    let quick = |settings: &mut Settings| {
+        let second = Some(Duration::from_secs(1));
+        (settings.flush_interval, settings.reader_grace) = (second, second);
+        settings.housekeeping_interval = second;
+        settings.sweep_interval = Some(Duration::from_secs(10));
+        settings.erase_within = Some(EraseWithin(Duration::from_secs(100)));
+    };
+    let trim_without_flush = async |node: &Running, secs: u64| {
+        faults.add(Rule::new(Fault::FailBefore).op(Op::Upload));
+        node.trim(&name, append(node, "secret").await.unwrap() + 1).await;
+        tokio::time::sleep(Duration::from_secs(secs)).await;
+        assert!(!node.has_condition("erasure_overdue"));
+    };
+    let node = Running::start_in(dir.path(), with_faults(&faults), quick).await;
+    node.create(&name).await.unwrap();
+    trim_without_flush(&node, 85).await;
+    assert!(node.has_condition("flush_failing"));
+    node.stop().await;
+
+    let node = Running::start_in(dir.path(), with_faults(&faults), quick).await;
+    eventually("it is overdue", async || node.has_condition("erasure_overdue")).await;
+    let (_, conditions) = http_get(node.http, "/readyz", None).await;
+    assert!(conditions.contains("is not flushed"), "{conditions}");
+    faults.heal();
+    eventually("it is resolved", async || !node.has_condition("erasure_overdue")).await;
+    // The next stuck flush has only new records.
+    trim_without_flush(&node, 45).await;
     node.stop().await;
 }

@@ -50,10 +50,6 @@ async fn remove(api: &Api) -> Result<()> {
         .send()
         .await?
         .error_for_status()?;
-    trim(api).await
-}
-
-async fn trim(api: &Api) -> Result<()> {
     let trim = json!({"records": [{"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{1}"}]});
     send(api.request(Method::POST, "streams/trimmed/records"), trim).await
 }
@@ -195,30 +191,5 @@ async fn damage_makes_an_erasure_overdue_until_it_is_repaired() -> Result<()> {
             .await?
             .contains("a copy of these records is damaged")
     );
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_trim_that_cannot_be_flushed_becomes_overdue() -> Result<()> {
-    let scratch = Scratch::new("erase-unflushed")?;
-    let node = Node::local(scratch.path(), "node")
-        .with(QUICK)
-        .with(["--erase-within=20s", "--sweep-interval=1s"]);
-    let server = node.start().await?;
-    let (api, dir) = (server.api(), store_dir(&node).join("segments"));
-    write(&api).await?;
-    let (last, _) = eventually("a flush", async || find(&dir, "stays-neighbor")).await;
-    let number = u64::from_str_radix(&last.file_name().unwrap().to_str().unwrap()[1..17], 16)?;
-    let next = last.with_file_name(format!("f{:016x}-00000000", number + 1));
-    std::fs::create_dir(&next)?;
-    trim(&api).await?;
-    eventually("the obstacle is named", async || {
-        overdue(&api)
-            .await
-            .is_some_and(|it| it.contains("is not flushed"))
-    })
-    .await;
-    std::fs::remove_dir(next)?;
-    eventually("it is resolved", async || overdue(&api).await.is_none()).await;
     Ok(())
 }
