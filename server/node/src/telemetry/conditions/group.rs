@@ -17,6 +17,8 @@ use crate::config::Task;
 
 /// Channels that are named. Of more, there is only the number.
 const NAMED_MAX: usize = 8;
+const FLUSH_CAUSE: &str = "this node fails to write segment objects";
+const FLUSH_REMEDY: &str = "see its log for the store's error";
 
 impl Watch {
     pub(super) fn see_group(&self) -> Vec<Sighting> {
@@ -32,7 +34,7 @@ impl Watch {
                 seen.push(Sighting::new(&NO_LEASE, why));
             }
             if self.of.flusher.is_failing() {
-                let why = "this node fails to write segment objects; see its log for the store's error";
+                let why = format!("{FLUSH_CAUSE}; {FLUSH_REMEDY}");
                 seen.push(Sighting::new(&FLUSH_FAILING, why));
             }
             return seen;
@@ -145,11 +147,7 @@ fn sidelined(told: Sidelined) -> Option<Sighting> {
             "this node's metadata replica does not advance",
             "check that the leader can reach cluster-advertise, and check the data directory's disk",
         ),
-        Handicap::FlushFailing => (
-            &FLUSH_FAILING,
-            "this node fails to write segment objects",
-            "see its log for the store's error",
-        ),
+        Handicap::FlushFailing => (&FLUSH_FAILING, FLUSH_CAUSE, FLUSH_REMEDY),
     };
     if told.is_past {
         let why = format!("this node gets no channels for a while, because it lost some to this: {cause}");
