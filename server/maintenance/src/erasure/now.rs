@@ -78,6 +78,8 @@ impl EraseNow {
             .clock
             .earlier_ms()
             .ok_or("this node has not received the cluster time yet")?;
+        self.index().await?;
+        self.forks(removed_before_ms).await?;
         self.flushes().await?;
         self.expiries(removed_before_ms).await?;
         self.deletions().await?;
@@ -91,6 +93,43 @@ impl EraseNow {
             rewritten_at_ms,
             objects,
         })
+    }
+
+    async fn index(&self) -> Result<(), Failure> {
+        let state = self.cell.meta.state();
+        self.wait("stream index built", vec![()], |()| {
+            let phase = state.index_progress()?.map(|it| it.phase);
+            Ok((!state.is_indexed()?).then(|| format!("the stream index is not built ({phase:?})")))
+        })
+        .await
+    }
+
+    /// An interrupted fork has copies of its source's records, and no client can delete it. A running one counts as
+    /// finished, because its tenant can make it take hours. This comes before the flushes, which cover its last appends.
+    async fn forks(&self, requested_ms: u64) -> Result<(), Failure> {
+        let state = self.cell.meta.state();
+        let due_ms = self.status.clock.later_ms() + FORK_DUE_WITHIN_MS;
+        let due = |after| state.due_streams(due_ms, after, PAGE);
+        let pending = |id| match state.stream_by_id(id)?.filter(|it| it.deletion.is_none()) {
+            Some(fork) if fork.is_forking() && !self.is_running(&fork, requested_ms)? => {
+                Ok(Some(format!("the interrupted fork {id} is not deleted")))
+            }
+            _ => Ok(None),
+        };
+        self.wait_for_queue("interrupted forks deleted", due, |it| pending(it.stream))
+            .await
+            .map(drop)
+    }
+
+    /// Whether the fork's request has renewed it after that time, and its source still exists.
+    fn is_running(&self, fork: &StreamRecord, after_ms: u64) -> Result<bool, StoreError> {
+        let Some(request) = fork.durable.as_ref().and_then(|it| it.fork.as_ref()) else {
+            return Ok(false);
+        };
+        let source = self.cell.meta.state().stream(fork.basin, &request.source)?;
+        let has_source =
+            source.is_some_and(|it| it.deletion.is_none() && it.created_at_ms <= fork.created_at_ms);
+        Ok(has_source && fork.deadline_ms > fork.deadline_after(after_ms))
     }
 
     /// Afterwards the metadata has every trim, and no chunk from before the request is needed.
@@ -148,18 +187,8 @@ impl EraseNow {
 
     async fn expiries(&self, now_ms: u64) -> Result<(), Failure> {
         let state = self.cell.meta.state();
-        self.wait("stream index built", vec![()], |()| {
-            let phase = state.index_progress()?.map(|it| it.phase);
-            Ok((!state.is_indexed()?).then(|| format!("the stream index is not built ({phase:?})")))
-        })
-        .await?;
-        let due = |after| state.due_streams(now_ms + FORK_DUE_WITHIN_MS, after, PAGE);
+        let due = |after| state.due_streams(now_ms, after, PAGE);
         let pending = |id| match state.stream_by_id(id)?.filter(|it| it.deletion.is_none()) {
-            // It has copies of its source's records, and cannot be deleted until it is finished or abandoned.
-            Some(fork) if fork.is_forking() => Ok(Some(format!(
-                "the fork {id} is unfinished, at record {}",
-                fork.tail.seq_num
-            ))),
             Some(stream) if self.has_expired(&stream, now_ms)? => {
                 Ok(Some(format!("stream {id} has expired records")))
             }
@@ -415,6 +444,7 @@ fn store_name(zone: u32) -> String {
 #[cfg(test)]
 mod tests {
     use millrace_api::durable::Expiry;
+    use millrace_metadata::command::{AbandonImport, ExpireStream, RenewStream};
     use millrace_server_base::clock::CellClock;
     use millrace_server_base::env::Env;
     use millrace_server_base::shared_settings::SharedSettings;
@@ -428,7 +458,7 @@ mod tests {
     use crate::runner::TaskRunner;
 
     #[tokio::test]
-    async fn an_unfinished_fork_is_waited_for_before_it_expires() {
+    async fn an_unfinished_fork_is_waited_for_unless_it_is_running_and_has_its_source() {
         let fixture = Fixture::new().await;
         fixture.index().await;
         let (meta, clock) = (&fixture.cell.meta, CellClock::alone(Env::system().ambient));
@@ -452,13 +482,35 @@ mod tests {
             ttls: Ttls::new(meta.clone(), clock).0,
             out,
         };
-        let expiry = Expiry::TtlSecs(3600);
-        fixture.create_durable(100, "source", expiry, None).await;
-        erase.expiries(1).await.unwrap();
-        fixture.create_durable(101, "fork", expiry, Some("source")).await;
-        tokio::select! {
-            ended = erase.expiries(1) => panic!("{ended:?}"),
-            step = progress.recv() => assert_eq!(step.unwrap().what, "expiries applied"),
-        }
+        let mut keeps_waiting = async || {
+            let two_looks = async {
+                progress.recv().await;
+                progress.recv().await;
+            };
+            tokio::select! {
+                ended = erase.forks(1) => ended.map(|()| false).unwrap(),
+                () = two_looks => true,
+            }
+        };
+        let (source, fork, expiry) = (StreamId(100), StreamId(101), Expiry::TtlSecs(3600));
+        fixture.create_durable(source.0, "source", expiry, None).await;
+        fixture
+            .create_durable(fork.0, "fork", expiry, Some("source"))
+            .await;
+        assert!(keeps_waiting().await, "its request may have crashed");
+        let now_ms = 10_000_000;
+        meta.propose(RenewStream { stream: fork, now_ms }).await.unwrap();
+        assert!(!keeps_waiting().await, "it is running");
+        meta.propose(ExpireStream {
+            stream: source,
+            now_ms,
+        })
+        .await
+        .unwrap();
+        assert!(keeps_waiting().await, "it cannot finish");
+        meta.propose(AbandonImport { stream: fork, now_ms })
+            .await
+            .unwrap();
+        assert!(!keeps_waiting().await, "it is deleted");
     }
 }
