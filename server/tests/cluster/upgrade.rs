@@ -61,12 +61,15 @@ async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn logs_are_not_salted_while_a_rollback_to_version_2_is_possible() {
+async fn logs_are_not_salted_and_erasure_is_not_measured_while_a_rollback_to_version_2_is_possible() {
     let cell = Cell::start_at_version_2(|settings| settings).await;
     let grace = TrimGrace::NONE;
     let is_salted = || logs::settings(&FlushLimits::default(), &grace, cell.meta(0)).is_salted();
+    let pending = async || cell.running(0).metric("millrace_erasure_pending_seconds").await;
     assert!(!is_salted());
+    assert_eq!(pending().await, None, "0 would claim that nothing is left");
     cell.finalize().await;
     assert!(is_salted());
+    eventually("erasure is measured", async || pending().await).await;
     cell.stop_all().await;
 }

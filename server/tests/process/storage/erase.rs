@@ -99,10 +99,14 @@ async fn erase_leaves_nothing_in_the_files_and_lists_earlier_backups() -> Result
         .await;
         remove(&server.api()).await?;
         assert!(find(scratch.path(), "secret-").is_some());
-        let erased = operate(&node, &["storage", "erase", "--json"])
-            .await
-            .assert_ok()
-            .json();
+        let ran = operate(&node, &["storage", "erase", "--json"]).await.assert_ok();
+        // Each step has one line, with its name after the counts.
+        let steps = Vec::from_iter(ran.stderr.lines().map(|it| it.rsplit(char::is_numeric).next()));
+        assert!(
+            steps.contains(&Some(" stores listed")) && steps.windows(2).all(|it| it[0] != it[1]),
+            "{ran:?}"
+        );
+        let erased = ran.json();
         assert_eq!(find(scratch.path(), "secret-"), None);
         assert!(
             erased["backups"]
