@@ -184,6 +184,8 @@ async fn a_stream_that_keeps_failing_is_parked_until_a_seek() {
     for line in [
         "millrace_queue_streams{state=\"parked\"} 1",
         "millrace_queue_expired_leases_total{} 1",
+        // No rate limits failures, so the one with the expired lease must not reach the log.
+        "millrace_queue_items_total{kind=\"fail\"} 1",
     ] {
         assert!(String::from_utf8_lossy(&metrics).contains(line), "{line}");
     }
