@@ -22,7 +22,7 @@ use millrace_server_service::watches::Watches;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
-use super::durable;
+use super::{durable, queues};
 use crate::cell::{PATIENCE, Running, env, eventually, internal, stream, with_files};
 
 const MIB: u64 = 1 << 20;
@@ -346,5 +346,23 @@ async fn a_node_that_waits_for_its_clients_at_a_stop_still_publishes_events_and_
     volume.foreign_bytes.store(0, SeqCst);
     eventually("an append", async || takes(&node, &name).await).await;
     drop(client);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_drain_a_queue_on_a_full_disk_but_no_queue_is_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let (node, name) = (volume.start(Duration::from_secs(3600)).await, stream("s"));
+    node.create(&name).await.unwrap();
+    queues::create(&node, "q").await.unwrap();
+    node.append(&name, &[b"a"]).await.unwrap();
+    volume.foreign_bytes.store(VOLUME_BYTES, SeqCst);
+    eventually("the disk is full", async || is_refusing(&node)).await;
+    let refused = queues::create(&node, "another").await.unwrap_err();
+    assert!(refused.to_string().contains("disk full"), "{refused}");
+    let job = queues::claim(&node).await;
+    assert_eq!(job.next, 1);
+    queues::ack(&node, job).await;
     node.stop().await;
 }
