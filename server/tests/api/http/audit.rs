@@ -81,6 +81,10 @@ async fn what_was_created_changed_and_refused_is_written_down_with_who_did_it() 
     assert_eq!(refused["by"], issued["access_token"]);
     operator.delete("/streams/born").await.expect(202);
     event(&operator, "delete-stream", "done").await;
+
+    let refused = of_audit(&operator).delete("/streams/events").await;
+    let error = refused.expect_error(403, "permission_denied").json();
+    assert_eq!(error["reason"], "audit_read_only");
 }
 
 #[tokio::test]
