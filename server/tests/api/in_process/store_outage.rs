@@ -9,7 +9,7 @@ use millrace_server_node::config::{EraseWithin, MetadataMode, Settings};
 use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ReadRange, StoreError, ZoneStore};
 
-use crate::cell::{Running, eventually, http_get, settings, stream, with_faults, with_store};
+use crate::cell::{Running, eventually, settings, stream, with_faults, with_store};
 
 /// A node with the stream `s`.
 async fn start(faults: &Faults, append_timeout: Duration) -> Running {
@@ -231,8 +231,11 @@ async fn a_stuck_flush_is_reported_and_makes_a_trim_overdue_despite_a_restart() 
 
     let node = Running::start_in(dir.path(), with_faults(&faults), quick).await;
     eventually("it is overdue", async || node.has_condition("erasure_overdue")).await;
-    let (_, conditions) = http_get(node.http, "/readyz", None).await;
-    assert!(conditions.contains("is not flushed"), "{conditions}");
+    let conditions = node.lifecycle.conditions();
+    assert!(
+        conditions.iter().any(|it| it.why.contains("is not flushed")),
+        "{conditions:?}"
+    );
     faults.heal();
     eventually("it is resolved", async || !node.has_condition("erasure_overdue")).await;
     // The next stuck flush has only new records.

@@ -82,7 +82,8 @@ fn with_body(api: &Caller, request: RequestBuilder, content_type: &str, body: Ve
 fn refusal(status: Option<u16>, body: &[u8]) -> Refusal {
     let body: Value = serde_json::from_slice(body).expect("an error in JSON");
     let has_location = body["code"] == "resource_already_exists" && body["location"].is_string();
-    let members = body.as_object().expect("an object").len() - usize::from(has_location);
+    let optional = usize::from(has_location) + usize::from(body["reason"].is_string());
+    let members = body.as_object().expect("an object").len() - optional;
     assert_eq!(
         members,
         if matches!(status, Some(412 | 416)) { 1 } else { 2 },
