@@ -158,7 +158,8 @@ impl Meta {
         &self.shared.release
     }
 
-    /// Refuses a command that needs a later version of the cluster, and a version that this member does not know.
+    /// Refuses a command that needs a later version of the cluster, and a version that this member does not know, or that
+    /// its account does not allow.
     pub(super) async fn must_be_known(
         &self,
         command: &Command,
@@ -169,6 +170,14 @@ impl Meta {
             && let Err(why) = c.version.known_up_to(self.shared.release.version_max)
         {
             return Err(refused(why.to_string()));
+        }
+        // An earlier release stops at such an entry in its log, even at one that is refused.
+        if let Command::SetVersion(c) = command
+            && c.version > self.version()?
+            && let Some(account) = self.state().account().map_err(MetaError::from)?
+            && let Some(why) = account.obstacle_to(c.version)
+        {
+            return Err(refused(why));
         }
         let needs = command.needs();
         if needs == Version::FIRST || needs <= self.version()? || planted(Bug::CommandTooNew) {

@@ -326,15 +326,17 @@ impl Machine {
             let (answer, members) = match &entry.payload {
                 EntryPayload::Blank => (None, None),
                 EntryPayload::Normal(command) => {
+                    let began = Instant::now();
+                    let outcome = apply(&mut txn, command, at)?;
+                    self.costs.lock().add(command.name(), began.elapsed());
+                    // Before the commit. A refused version must not shut out the earlier release.
                     if let Command::SetVersion(c) = command
+                        && outcome.is_ok()
                         && let Some(dir) = &self.dir
                         && !planted(Bug::WayBackOpen)
                     {
                         dir.raise(c.version)?;
                     }
-                    let began = Instant::now();
-                    let outcome = apply(&mut txn, command, at)?;
-                    self.costs.lock().add(command.name(), began.elapsed());
                     if let Some(knowledge) = &self.knowledge {
                         knowledge.applied(at.index, command, &outcome);
                     }

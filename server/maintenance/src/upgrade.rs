@@ -1,8 +1,8 @@
 //! Finalises an upgrade that nobody has finalised.
 //!
 //! Until then every node can go back to the earlier release, and newer ones do no more than that one can. So it waits for
-//! a while after the last node was started. A cell without basins has nothing to go back for: it begins at the newest
-//! version.
+//! a while after the last node was started. A cluster without basins or an account has nothing to go back for: it begins
+//! at the newest version.
 
 use std::time::Duration;
 
@@ -75,7 +75,8 @@ impl Finalizing {
     }
 
     fn is_empty(&self) -> Result<bool, MetaError> {
-        Ok(self.meta.state().list_basins("", "", 1)?.items.is_empty())
+        let state = self.meta.state();
+        Ok(state.list_basins("", "", 1)?.items.is_empty() && state.account()?.is_none())
     }
 
     fn is_due(&self, upgrade: &Upgrade, after: Duration) -> Result<bool, MetaError> {
@@ -112,7 +113,8 @@ mod tests {
     use millrace_api::config::BasinConfig;
     use millrace_api::id::{BasinId, Incarnation};
     use millrace_api::name::BasinName;
-    use millrace_metadata::command::{CreateBasin, CreateMode, RegisterNode};
+    use millrace_metadata::command::{CreateBasin, CreateMode, RegisterNode, SetAccount, SetVersion};
+    use millrace_metadata::record::account::{Account, Cluster, ClusterSecret, Roster, Standing};
     use millrace_metadata::version::{Release, VERSION_MAX, Version};
     use millrace_raft::group::MetaOptions;
     use millrace_raft::identity::{Identity, Introduction, Member};
@@ -185,6 +187,59 @@ mod tests {
             finalizing.begin().await;
             assert_eq!(finalizing.meta.version().unwrap(), version);
             finalizing.meta.shutdown().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_home_without_basins_waits_too_and_logs_no_version_that_a_member_lacks() {
+        let earlier = Version(VERSION_MAX.0 - 1);
+        for members_version in [VERSION_MAX, earlier] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut finalizing = finalizing(&dir, Some(HOUR)).await;
+            let meta = finalizing.meta.clone();
+            let cluster = |name: &str, secret| Cluster {
+                location: name.parse().unwrap(),
+                url: String::new(),
+                secret_hash: ClusterSecret(secret).hash(),
+                version: members_version,
+                audit: None,
+                must_rejoin: false,
+            };
+            let home = cluster("eu", 1);
+            let account = Box::new(Account {
+                location: home.location.clone(),
+                secret: ClusterSecret(1),
+                standing: Standing::Joined,
+                roster: Roster {
+                    serial: 0,
+                    home: home.location.clone(),
+                    default_location: home.location.clone(),
+                    requires_tokens: true,
+                    clusters: vec![home, cluster("us", 2)],
+                    invitations: Vec::new(),
+                    retired: Vec::new(),
+                    changes_kept: None,
+                },
+                cursor: Default::default(),
+                synced_at_ms: 0,
+                names_freed: 0,
+            });
+            meta.propose(SetVersion { version: earlier }).await.unwrap();
+            meta.propose(SetAccount {
+                expected: None,
+                account,
+            })
+            .await
+            .unwrap();
+            let applied = meta.state().applied().unwrap();
+            finalizing.begin().await;
+            finalizing.run(&Round::default()).await.unwrap();
+            if members_version == earlier {
+                let refused = meta.finalize().await.unwrap_err().to_string();
+                assert!(refused.contains("location us"), "{refused}");
+            }
+            assert_eq!(meta.state().applied().unwrap(), applied);
+            meta.shutdown().await;
         }
     }
 

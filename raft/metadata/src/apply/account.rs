@@ -102,7 +102,7 @@ pub fn change_roster(txn: &mut Txn<'_>, c: &ChangeRoster) -> Outcome<Response> {
     if c.roster.serial != home.roster.serial + 1 {
         return Err(Refused::IdTaken.into());
     }
-    must_all_support(&c.roster, txn.version()?)?;
+    must_be_clear(c.roster.obstacle_to(txn.version()?))?;
     if home
         .roster
         .clusters
@@ -133,23 +133,13 @@ pub fn change_roster(txn: &mut Txn<'_>, c: &ChangeRoster) -> Outcome<Response> {
     Ok(Response::Done)
 }
 
-/// The home is finalized last, so that it writes no row that a member cannot read.
 pub fn must_allow_version(txn: &Txn<'_>, version: Version) -> Outcome<()> {
-    let home = txn.row::<AccountTable>(&())?.filter(Account::is_home);
-    home.map_or(Ok(()), |home| must_all_support(&home.roster, version))
+    let account = txn.row::<AccountTable>(&())?;
+    must_be_clear(account.and_then(|it| it.obstacle_to(version)))
 }
 
-fn must_all_support(roster: &Roster, version: Version) -> Outcome<()> {
-    let mut mirroring = roster.clusters.iter().filter(|it| {
-        it.location != roster.home && !it.must_rejoin && !roster.retired.contains(&it.secret_hash)
-    });
-    match mirroring.find(|it| it.version < version && !planted(Bug::OlderMemberJoins)) {
-        Some(old) => Err(Refused::Invalid(format!(
-            "location {} has cluster version {}, but a home at {version} needs at least that; finalize its upgrade first",
-            old.location, old.version
-        )).into()),
-        None => Ok(()),
-    }
+fn must_be_clear(obstacle: Option<String>) -> Outcome<()> {
+    obstacle.map_or(Ok(()), |why| Err(Refused::Invalid(why).into()))
 }
 
 pub fn leave(txn: &mut Txn<'_>, c: &LeaveAccount) -> Outcome<Response> {

@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::name::{AccessTokenId, BasinName, LocationName};
 use sha2::{Digest, Sha256};
 
@@ -69,6 +70,11 @@ impl Account {
         self.standing == Standing::Joined && self.roster.home == self.location
     }
 
+    /// Why this cluster may not be finalized at `version` yet.
+    pub fn obstacle_to(&self, version: Version) -> Option<String> {
+        self.roster.obstacle_to(version).filter(|_| self.is_home())
+    }
+
     /// Whether its tokens are another cluster's to write.
     pub fn is_member(&self) -> bool {
         self.standing != Standing::Detached && self.roster.home != self.location
@@ -95,6 +101,19 @@ pub struct Roster {
 impl Roster {
     pub fn cluster(&self, location: &LocationName) -> Option<&Cluster> {
         self.clusters.iter().find(|it| it.location == *location)
+    }
+
+    /// Why the home may not have this version. It is finalized last, so that it writes no row that a member cannot read.
+    pub fn obstacle_to(&self, version: Version) -> Option<String> {
+        let is_mirroring = |it: &&Cluster| {
+            it.location != self.home && !it.must_rejoin && !self.retired.contains(&it.secret_hash)
+        };
+        let mut mirroring = self.clusters.iter().filter(is_mirroring);
+        let old = mirroring.find(|it| it.version < version && !planted(Bug::OlderMemberJoins))?;
+        Some(format!(
+            "location {} has cluster version {}, but a home at {version} needs at least that; finalize its upgrade first",
+            old.location, old.version
+        ))
     }
 
     /// The cluster version that its fields need.

@@ -47,10 +47,10 @@ describe.each(["home", "member"])("the %s is upgraded first", async (first) => {
     for (const { start } of both) await start();
     const clients = await startLoad(both);
 
-    async function upgrade(location) {
+    async function upgrade(location, program = process.env.MILLRACE_BIN) {
       for (const node of location.nodes) {
         await node.kill("SIGTERM");
-        node.program = process.env.MILLRACE_BIN;
+        node.program = program;
         await node.start();
         await served(clients);
       }
@@ -68,6 +68,9 @@ describe.each(["home", "member"])("the %s is upgraded first", async (first) => {
     if (first === "home") {
       await upgrade(home);
       await eventually(() => expect(finalize(home)).rejects.toThrow(/location eu has cluster version/));
+      // The refusal leaves the rollback possible.
+      await upgrade(home, process.env.OLD_ACCOUNT_BIN);
+      await upgrade(home);
     }
     await upgrade(member);
     await raiseVersion(member);
