@@ -177,3 +177,20 @@ async fn an_audit_log_whose_name_is_taken_after_the_start_fails_only_until_it_is
         node.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_is_created_when_the_upgrade_is_finalized_and_is_no_failure_until_then() {
+    let (dir, declared) = (
+        tempfile::tempdir().unwrap(),
+        "{ name = 'inbox', queue = { prefix = 'a' } }",
+    );
+    let node = start(dir.path(), declared, |it| {
+        it.finalize_after = "never".parse().ok();
+    })
+    .await;
+    sleep(LONG).await;
+    assert!(watched_prefix(&node).is_none() && !node.has_condition("task_failing"));
+    node.meta.finalize().await.unwrap();
+    eventually("the queue is created", async || watched_prefix(&node).is_some()).await;
+    node.stop().await;
+}

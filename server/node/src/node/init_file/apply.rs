@@ -146,6 +146,11 @@ impl Pending {
                 self.entries.push(entry);
                 continue;
             }
+            if entry.awaits_upgrade(frontend).await {
+                round.postpone(1);
+                self.entries.push(entry);
+                continue;
+            }
             // The home may be down, or need this node to serve.
             let retry_for = retry_for.filter(|_| !needs_home);
             match entry.retry(frontend, retry_for.unwrap_or_default()).await {
@@ -192,6 +197,20 @@ impl BackgroundTask for Pending {
 }
 
 impl Entry {
+    /// Whether it is a watch or queue that the cluster's version lacks. That is no failure, since finalizing takes days.
+    async fn awaits_upgrade(&mut self, frontend: &Frontend) -> bool {
+        const WHY: &str = "upgrade";
+        let Kind::Stream(stream, _, Some(watch)) = &self.kind else {
+            return false;
+        };
+        let awaits = Watches::of(frontend).supports(watch).await == Ok(false);
+        if awaits && self.logged.replace(WHY) != Some(WHY) {
+            let (basin, kind) = (&self.basin, watch.kind());
+            tracing::warn!(%basin, %stream, "this {kind} of the init file will be created when the upgrade is finalized");
+        }
+        awaits
+    }
+
     async fn retry(
         &self,
         frontend: &Frontend,
@@ -283,16 +302,6 @@ async fn ensure_stream(
     config: Named<StreamConfig>,
     watch: Option<Watch>,
 ) -> Result<Option<ProvisionOutcome>, ServiceError> {
-    if let Some(watch) = &watch
-        && !Watches::of(frontend).supports(watch).await?
-    {
-        tracing::warn!(
-            %basin,
-            %stream,
-            "skipping this {} of the init file; finalize the upgrade, then restart to create it", watch.kind()
-        );
-        return Ok(None);
-    }
     let (ctx, name) = (RequestContext::internal(), stream.clone());
     let done = match watch {
         Some(watch) => {
