@@ -112,7 +112,15 @@ impl EraseNow {
         let due = |after| state.due_streams(due_ms, after, PAGE);
         let pending = |id| match state.stream_by_id(id)?.filter(|it| it.deletion.is_none()) {
             Some(fork) if fork.is_forking() && !self.is_running(&fork, requested_ms)? => {
-                Ok(Some(format!("the interrupted fork {id} is not deleted")))
+                // The countdown counts as progress.
+                let left_ms = fork
+                    .deadline_ms
+                    .unwrap_or(0)
+                    .saturating_sub(self.status.clock.later_ms());
+                Ok(Some(match left_ms.div_ceil(1000) {
+                    0 => format!("the interrupted fork {id} is not deleted"),
+                    secs => format!("the interrupted fork {id} expires in {secs} seconds"),
+                }))
             }
             _ => Ok(None),
         };
