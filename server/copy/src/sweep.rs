@@ -74,6 +74,16 @@ async fn listed(copier: &Arc<Copier>, basins: &[Arc<Basin>], step: Step) -> Resu
                 copier
                     .progress
                     .left_closed(&format!("{}/{}", basin.name, pair.name));
+            } else if step == Step::Open
+                && copier.selection.only_stream.is_none()
+                && pair.target.is_some()
+                && pair.source.as_ref().is_some_and(|it| it.queue.is_some())
+            {
+                copier.progress.note(&format!(
+                    "warning: the queue {}/{} is excluded, so it delivers none of the copied records; to have them \
+                     handled, set their streams' positions with `millrace seek`",
+                    basin.name, pair.name
+                ));
             }
         }
     }
