@@ -3,10 +3,16 @@
 //! Each page gets a compressor of its own, so a stalled reader holds only a checksum. The trailer follows only the last page.
 //! Browsers accept a stream without it, so it does not replace the other signs of a cut.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::http::header;
 use axum::http::request::Parts;
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use millrace_api::s2s::Compression as Coding;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use crate::forward::Envelope;
 
@@ -14,6 +20,10 @@ use crate::forward::Envelope;
 pub(super) const COMPRESS_ABOVE: usize = 1024;
 /// Higher levels save 5% of a conversation, and take up to ten times as long on some content.
 const LEVEL: u32 = 2;
+/// For each of the runtime's threads. The slowest content then takes about a fifth of their time.
+const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
+/// So much of that rate can be used at once.
+const BURST: Duration = Duration::from_secs(1);
 /// Deflate, without a name or time, from an unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
@@ -29,13 +39,40 @@ pub(crate) fn is_accepted(request: &Parts) -> bool {
     offers.any(|offer| Coding::from_accept_encoding(offer) == Coding::Gzip)
 }
 
-#[derive(Default)]
+/// Bounds the CPU time of a node's compression, which costs many times more than the rest of a read. Pages beyond it are
+/// sent uncompressed. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct GzipBudget {
+    paid_until: Arc<Mutex<Option<Instant>>>,
+}
+
+impl GzipBudget {
+    fn try_take(&self, bytes: usize) -> bool {
+        let rate = BYTES_PER_SECOND * Handle::current().metrics().num_workers() as f64;
+        let (now, mut paid_until) = (Instant::now(), self.paid_until.lock());
+        let from = paid_until.map_or(now, |it| it.max(now));
+        let has_room = from < now + BURST;
+        if has_room {
+            *paid_until = Some(from + Duration::from_secs_f64(bytes as f64 / rate));
+        }
+        has_room
+    }
+}
+
 pub(super) struct Gzip {
+    budget: GzipBudget,
     /// `None` before the first page.
     checksum: Option<Crc>,
 }
 
 impl Gzip {
+    pub fn within(budget: &GzipBudget) -> Self {
+        Self {
+            budget: budget.clone(),
+            checksum: None,
+        }
+    }
+
     /// The result is at most a thousandth and 64 bytes longer than the page.
     pub fn encode(&mut self, page: &[u8], is_last: bool) -> Vec<u8> {
         let mut out = Vec::with_capacity(page.len() / 4 + 64);
@@ -44,19 +81,31 @@ impl Gzip {
             Crc::new()
         });
         checksum.update(page);
-        if page.len() > COMPRESS_ABOVE {
+        if page.len() > COMPRESS_ABOVE && self.budget.try_take(page.len()) {
             deflate(page, is_last, &mut out);
         } else {
-            // A stored block, which needs no compressor.
-            let len = page.len() as u16;
-            out.push(is_last.into());
-            out.extend([len.to_le_bytes(), (!len).to_le_bytes()].as_flattened());
-            out.extend(page);
+            store(page, is_last, &mut out);
         }
         if is_last {
             out.extend([checksum.sum().to_le_bytes(), checksum.amount().to_le_bytes()].as_flattened());
         }
         out
+    }
+}
+
+/// Appends uncompressed blocks.
+fn store(mut page: &[u8], is_last: bool, out: &mut Vec<u8>) {
+    out.reserve_exact(page.len() + page.len() / 1000 + 32);
+    loop {
+        let len = u16::try_from(page.len()).unwrap_or(u16::MAX);
+        let (block, rest) = page.split_at(len.into());
+        out.push((is_last && rest.is_empty()).into());
+        out.extend([len.to_le_bytes(), (!len).to_le_bytes()].as_flattened());
+        out.extend(block);
+        if rest.is_empty() {
+            return;
+        }
+        page = rest;
     }
 }
 
@@ -90,11 +139,27 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn any_pages_decode_as_one_stream_that_is_complete_only_with_the_last() {
+    #[tokio::test(start_paused = true)]
+    async fn pages_beyond_the_budget_are_stored_until_time_has_passed() {
+        let (mut gzip, page) = (Gzip::within(&GzipBudget::default()), vec![b'x'; 1 << 20]);
+        let mut pages = Vec::from_iter((0..10).map(|_| gzip.encode(&page, false)));
+        tokio::time::advance(BURST / 8).await;
+        pages.extend([false, true].map(|is_last| gzip.encode(&page, is_last)));
+        let stored = (0..).zip(&pages).filter(|(_, it)| it.len() > page.len());
+        assert_eq!(Vec::from_iter(stored.map(|(number, _)| number)), [8, 9, 11]);
+        let mut decoded = Vec::new();
+        GzDecoder::new(&pages.concat()[..])
+            .read_to_end(&mut decoded)
+            .unwrap();
+        assert!(decoded == page.repeat(12));
+    }
+
+    #[tokio::test]
+    async fn any_pages_decode_as_one_stream_that_is_complete_only_with_the_last() {
         let mut rng = SmallRng::seed_from_u64(1);
         for _ in 0..40 {
-            let (mut gzip, mut plain, mut sent) = (Gzip::default(), Vec::new(), Vec::new());
+            let (mut gzip, mut plain, mut sent) =
+                (Gzip::within(&GzipBudget::default()), Vec::new(), Vec::new());
             for left in (0..rng.random_range(1..6)).rev() {
                 let len = [0, 1, COMPRESS_ABOVE, COMPRESS_ABOVE + 1, 9000, 130_000][rng.random_range(0..6)];
                 let highest = [0, 3, 255][rng.random_range(0..3)];
