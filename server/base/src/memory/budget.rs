@@ -299,7 +299,12 @@ impl Lease {
 
     /// The same, but refuses after the budget's time to wait, with nothing applied.
     pub async fn grow_in_time(&mut self, bytes: usize) -> Result<(), ServiceError> {
-        let wait = self.account.budget.0.wait;
+        self.grow_within(bytes, Duration::MAX).await
+    }
+
+    /// The same, with a time that may be shorter.
+    pub async fn grow_within(&mut self, bytes: usize, patience: Duration) -> Result<(), ServiceError> {
+        let wait = self.account.budget.0.wait.min(patience);
         let grown = timeout(wait, self.grow_or_make_way(bytes)).await;
         grown.map_err(|_| self.account.budget.refuse(bytes))
     }

@@ -165,6 +165,14 @@ impl From<PageError> for ReadError {
     }
 }
 
+/// The frames that one fetch has completed.
+#[derive(Debug)]
+pub struct Fetch {
+    pub frames: Vec<Frame>,
+    /// They are a whole small run. Until it is polled again, the reader then holds only read-ahead, which is counted.
+    pub is_small_run: bool,
+}
+
 /// Reads segments for all readers of a node.
 pub struct SegmentReader {
     pages: Arc<PageCache>,
@@ -186,7 +194,7 @@ impl SegmentReader {
     /// their page unless they span two.
     ///
     /// Nothing is fetched unless the stream is polled. Nothing follows after an error.
-    pub fn frames(self: Arc<Self>, range: SegmentRange) -> BoxStream<'static, Result<Vec<Frame>, ReadError>> {
+    pub fn frames(self: Arc<Self>, range: SegmentRange) -> BoxStream<'static, Result<Fetch, ReadError>> {
         let plan = Plan::new(range.clone(), self.pages.clone());
         let (reader, room, trace) = (self.clone(), self.ahead.clone(), range.trace.clone());
         let fetch = move |unit, need| reader.fetch(unit, need, trace.as_ref());
@@ -262,14 +270,15 @@ struct Walk {
 }
 
 impl Walk {
-    async fn next(mut self) -> Result<Option<(Vec<Frame>, Self)>, ReadError> {
+    async fn next(mut self) -> Result<Option<(Fetch, Self)>, ReadError> {
         while !self.assembler.is_done() {
             let Some(fetched) = self.units.next().await? else {
                 return Ok(None);
             };
+            let is_small_run = fetched.unit.exact_range().is_some();
             let frames = self.take(fetched).await?;
             if !frames.is_empty() {
-                return Ok(Some((frames, self)));
+                return Ok(Some((Fetch { frames, is_small_run }, self)));
             }
         }
         Ok(None)

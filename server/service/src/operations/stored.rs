@@ -21,7 +21,7 @@ use millrace_server_base::traces::Trace;
 use millrace_server_channel::chunk_reader::{self, ChunkRange};
 use millrace_server_channel::message::ReadView;
 use millrace_server_segments::reader::{
-    self, ReadError, SegmentRange, SegmentReader, SegmentRef, SegmentSource,
+    self, Fetch, ReadError, SegmentRange, SegmentReader, SegmentRef, SegmentSource,
 };
 use millrace_wal::Frame;
 use millrace_wal::segment::Manifest;
@@ -35,23 +35,34 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A stream of frames from storage.
 pub(super) struct Stored {
     /// In order. A gap means that the records in it were deleted.
-    pub frames: BoxStream<'static, Result<Vec<Frame>, Unread>>,
+    pub frames: BoxStream<'static, Result<Fetch, Unread>>,
     /// Exclusive end of the range. The owner is asked for what follows it, or what follows the last record if that is
     /// later.
     pub end: SeqNum,
+    /// It holds no memory outside a budget, so a session may keep it while it waits for memory.
+    pub is_between_runs: bool,
 }
 
 impl Stored {
+    /// Cancel safe.
+    pub async fn next(&mut self) -> Option<Result<Vec<Frame>, Unread>> {
+        self.is_between_runs = false;
+        let fetch = self.frames.next().await?;
+        self.is_between_runs = fetch.as_ref().is_ok_and(|it| it.is_small_run);
+        Some(fetch.map(|it| it.frames))
+    }
+
     /// Leaves out the frame that ends the range. The owner is then asked for what follows the others.
     pub fn without_last(self) -> Self {
         let end = self.end;
-        let others = move |mut frames: Vec<Frame>| {
-            frames.retain(|frame| frame.header.end_seq() < end);
-            frames
+        let others = move |mut fetch: Fetch| {
+            fetch.frames.retain(|frame| frame.header.end_seq() < end);
+            fetch
         };
         Self {
             frames: self.frames.map_ok(others).boxed(),
             end: 0,
+            is_between_runs: false,
         }
     }
 }
@@ -82,8 +93,14 @@ impl Frontend {
             error => Unread::Failed(error.to_string()),
         });
         Stored {
-            frames: frames.boxed(),
+            frames: frames
+                .map_ok(|frames| Fetch {
+                    frames,
+                    is_small_run: false,
+                })
+                .boxed(),
             end,
+            is_between_runs: false,
         }
     }
 
@@ -119,6 +136,7 @@ impl Frontend {
         Stored {
             frames: frames.try_flatten_stream().boxed(),
             end,
+            is_between_runs: false,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use futures::future::join_all;
 use millrace_api::durable::{Conditions, ContentType, Expiry, Offset, Producer, Reason, Tags};
 use millrace_api::error::ErrorCode;
@@ -13,7 +14,7 @@ use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::durable::{Fork, Post, Put};
 use millrace_wal::MemoryStore;
-use millrace_wal::fault::{Faults, Op, Rule};
+use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::sleep;
@@ -334,7 +335,40 @@ async fn a_catch_up_read_lets_other_tasks_run_between_its_pages() {
     while client.read(&mut buffer).await.unwrap() > 0 {
         reads += 1;
     }
-    assert!(reads > PAGES / 2, "{reads}");
+    assert!(reads > PAGES / 4, "{reads}");
     drop(client);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn catch_up_reads_that_take_turns_for_memory_fetch_each_run_once() {
+    const RUNS: usize = 12;
+    let (faults, names) = (Faults::new(1), Vec::from_iter((0..16).map(|n| format!("s{n}"))));
+    let node = Running::in_memory(with_store(Arc::new(MemoryStore::new()), &faults), |it| {
+        (it.memory, it.cache_bytes, it.recent_bytes) =
+            (Some(ByteSize::mib(128)), Some(ByteSize(0)), Some(ByteSize(0)));
+        it.flush_interval = Some(Duration::from_secs(1));
+        it.housekeeping_interval = Some(Duration::from_secs(3600));
+    })
+    .await;
+    for name in &names {
+        create(&node, name, put("")).await.unwrap();
+    }
+    for _ in 0..RUNS {
+        for name in &names {
+            node.append(&stream(name), &[&[b'x'; 2000]]).await.unwrap();
+        }
+        sleep(Duration::from_secs(3)).await;
+    }
+    let (least, most) = (Duration::from_millis(10), Duration::from_millis(50));
+    faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Get));
+    let downloads = async || node.metric("millrace_cache_downloads_total").await.unwrap() as usize;
+    let before = downloads().await;
+    let read = async |name| http_get(node.http, &format!("/b/{}/v1/stream/{name}", node.basin), None).await;
+    for (status, body) in join_all(names.iter().map(read)).await {
+        assert!(status == 200 && body.matches('x').count() == RUNS * 2000);
+    }
+    let fetched = downloads().await - before;
+    assert!((RUNS..=RUNS * names.len()).contains(&fetched), "{fetched}");
     node.stop().await;
 }

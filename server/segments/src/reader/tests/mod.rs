@@ -165,11 +165,22 @@ impl Segments {
     }
 
     fn frames(&self, seek: Seek) -> BoxStream<'static, Result<Vec<Frame>, ReadError>> {
-        self.reader.clone().frames(self.range(seek, 0, self.end()))
+        self.reader
+            .clone()
+            .frames(self.range(seek, 0, self.end()))
+            .map_ok(|it| it.frames)
+            .boxed()
     }
 
     async fn read(&self, range: SegmentRange) -> Result<Vec<Frame>, ReadError> {
-        let all = timeout(LONG, self.reader.clone().frames(range).try_concat());
+        let all = timeout(
+            LONG,
+            self.reader
+                .clone()
+                .frames(range)
+                .map_ok(|it| it.frames)
+                .try_concat(),
+        );
         all.await.expect("the read is stuck")
     }
 

@@ -4,7 +4,6 @@ use std::future::pending;
 use std::mem;
 use std::time::Duration;
 
-use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::read::Seek;
 use millrace_server_base::error::ServiceError;
@@ -253,9 +252,9 @@ impl ReadSession {
         });
         let progress = async {
             match &mut self.source {
-                Source::Stored(stored) => Step::Stored(stored.frames.next().await),
+                Source::Stored(stored) => Step::Stored(stored.next().await),
                 Source::Asked(asked) => Step::Reply(asked.await),
-                Source::Unknown | Source::NoMemory => unreachable!("it has memory, and has asked above"),
+                Source::Unknown | Source::NoMemory(_) => unreachable!("it has memory, and has asked above"),
             }
         };
         let confirmed = async {

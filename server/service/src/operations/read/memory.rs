@@ -6,6 +6,9 @@
 //! On a node with a memory limit, a read also reserves before it fetches from a store. Otherwise every reader that catches
 //! up would hold a few pages that no budget counts.
 
+use std::mem::replace;
+use std::time::Duration;
+
 use bytes::Bytes;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::position::SeqNum;
@@ -66,9 +69,15 @@ pub struct ReadMemory {
     fetch: usize,
     /// What a session that lacks memory waits for.
     lacking: usize,
+    /// The longest that a unary read waits for it at a time, if the budget allows as much.
+    patience: Duration,
 }
 
 impl ReadMemory {
+    pub fn waiting_at_most(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
     /// Moves the reservation to the encoded records.
     pub fn until_sent(&mut self, chunks: &mut [Bytes]) -> Held {
         Held::until_sent(self.lease.take(), chunks)
@@ -103,6 +112,7 @@ impl Frontend {
             rendering,
             fetch: self.memory.fetch,
             lacking: 0,
+            patience: Duration::MAX,
         }
     }
 
@@ -140,7 +150,7 @@ impl Frontend {
     async fn grow(&self, who: &Caller, memory: &mut ReadMemory, bytes: usize) -> Result<(), ServiceError> {
         tokio::select! {
             biased;
-            grown = memory.lease.grow_in_time(bytes) => grown?,
+            grown = memory.lease.grow_within(bytes, memory.patience) => grown?,
             () = self.lifecycle.refusing() => return Err(ServiceError::draining()),
         }
         who.check()
@@ -204,7 +214,7 @@ impl ReadSession {
         let Some(memory) = &mut self.memory else {
             return true;
         };
-        if matches!(self.source, Source::NoMemory) {
+        if matches!(self.source, Source::NoMemory(_)) {
             return false;
         }
         let (mut count, mut metered_bytes) = (0, 0);
@@ -229,7 +239,12 @@ impl ReadSession {
         }
         memory.lease.shrink(0);
         self.frames = Default::default();
-        (self.source, self.read_without_owner) = (Source::NoMemory, 0);
+        // Readers take turns after every small run. Each would otherwise fetch all that follow it again.
+        let kept = match replace(&mut self.source, Source::Unknown) {
+            Source::Stored(stored) if count == 0 && stored.is_between_runs => Some(stored),
+            _ => None,
+        };
+        (self.source, self.read_without_owner) = (Source::NoMemory(kept), 0);
         false
     }
 
@@ -241,7 +256,9 @@ impl ReadSession {
         if grown.is_err() {
             return Some(self.keep_alive());
         }
-        self.source = Source::Unknown;
+        if let Source::NoMemory(Some(kept)) = replace(&mut self.source, Source::Unknown) {
+            self.source = Source::Stored(kept);
+        }
         None
     }
 }

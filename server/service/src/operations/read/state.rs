@@ -70,8 +70,9 @@ pub(super) enum Source {
     Unknown,
     Asked(Asked),
     Stored(Stored),
-    /// The session has dropped its records, and asks again when it has memory for them.
-    NoMemory,
+    /// The session has dropped its records, and asks again when it has memory for them. If it had none to drop, it may
+    /// go on with the same read-ahead.
+    NoMemory(Option<Stored>),
 }
 
 impl Source {
