@@ -61,3 +61,7 @@ pub const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 pub const LEASE_MAX: Duration = Duration::from_secs(3600);
 /// Below the usual timeouts of proxies. The longest wait is [`UNARY_WAIT_MAX`].
 pub const CLAIM_WAIT_DEFAULT: Duration = Duration::from_secs(20);
+/// A worker or forwarder that stops still waits this long for a claim's response, which may be on its way with a lease.
+pub const CLAIM_STOP_GRACE: Duration = Duration::from_millis(500);
+/// A worker retries the report of a result at least this long. An expired lease is valid until a claim has ended it.
+pub const REPORT_PATIENCE: Duration = Duration::from_secs(300);

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryStreamExt};
 use millrace_api::error::ErrorCode;
-use millrace_api::limits::LEASE_DEFAULT;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use millrace_api::limits::{CLAIM_STOP_GRACE, LEASE_DEFAULT, REPORT_PATIENCE};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{ClaimOptions, Job, Queue};
 use crate::Error;
@@ -97,6 +97,7 @@ impl Queue {
     }
 
     /// Like [`work`](Self::work), but claims nothing more once `stop` is ready, and returns when its handlers have finished.
+    /// It still handles a job that was already on its way.
     pub async fn work_until<F, E>(
         &self,
         stop: impl Future<Output = ()>,
@@ -109,16 +110,12 @@ impl Queue {
     {
         let (stop, handler) = (stop.shared(), &handler);
         let slots = (0..options.concurrency).map(|_| {
-            let mut stop = stop.clone();
+            let stop = stop.clone();
             async move {
-                loop {
-                    let job = tokio::select! {
-                        biased;
-                        () = &mut stop => return Ok::<_, Error>(()),
-                        job = self.next_job(options) => job?,
-                    };
-                    self.run(job, options, handler).await;
+                while let Some(job) = self.next_job(options, stop.clone()).await? {
+                    self.run(job, options, handler, stop.clone()).await;
                 }
+                Ok::<_, Error>(())
             }
         });
         let mut slots: FuturesUnordered<_> = slots.collect();
@@ -126,32 +123,50 @@ impl Queue {
         Ok(())
     }
 
-    async fn next_job(&self, WorkOptions { lease, count, .. }: WorkOptions) -> Result<Job, Error> {
+    /// `None` once `stop` is ready.
+    async fn next_job(
+        &self,
+        WorkOptions { lease, count, .. }: WorkOptions,
+        stop: impl Future<Output = ()> + Clone,
+    ) -> Result<Option<Job>, Error> {
         let options = ClaimOptions {
             wait: None,
             lease: Some(lease),
             count,
         };
         let mut backoff = self.stream.shared().backoff();
-        loop {
-            match self.claim(options).await {
-                Ok(Some(job)) => return Ok(job),
+        let mut is_stopped = stop.clone().now_or_never().is_some();
+        while !is_stopped {
+            let claimed = tokio::select! {
+                biased;
+                claimed = self.claim(options) => claimed,
+                () = stop.clone().then(|()| sleep(CLAIM_STOP_GRACE)) => break,
+            };
+            let pause = match claimed {
+                Ok(Some(job)) => return Ok(Some(job)),
                 Ok(None) => {
                     backoff.reset();
                     // A stopping node answers at once.
-                    sleep(self.stream.shared().policy.delay_min).await;
+                    self.stream.shared().policy.delay_min
                 }
                 Err(error) if error.retryable() || is_about_one_stream(&error) => {
                     tracing::warn!(queue = self.name(), %error, "failed to claim a stream; retrying");
-                    sleep(backoff.next(&error)).await;
+                    backoff.next(&error)
                 }
                 Err(error) => return Err(error),
-            }
+            };
+            is_stopped = timeout(pause, stop.clone()).await.is_ok();
         }
+        Ok(None)
     }
 
-    async fn run<F, E>(&self, job: Job, options: WorkOptions, handler: &impl Fn(Job) -> F)
-    where
+    async fn run<F, E>(
+        &self,
+        job: Job,
+        options: WorkOptions,
+        handler: &impl Fn(Job) -> F,
+        stop: impl Future<Output = ()>,
+    ) where
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
@@ -175,7 +190,8 @@ impl Queue {
                 return tracing::warn!(stream, %error, "lost the lease; canceled the handler");
             }
         };
-        let deadline = Instant::now() + options.lease;
+        let stopped = stop.then(|()| sleep(options.lease));
+        let deadline = timeout(options.lease.max(REPORT_PATIENCE), stopped).map(drop);
         let reported = match &result {
             Ok(()) => self.retry_until(deadline, || self.ack(&lease, next)).await,
             Err(error) => {
@@ -184,7 +200,7 @@ impl Queue {
             }
         };
         if let Err(error) = reported {
-            tracing::warn!(stream, %error, "failed to report a job's result; it may be delivered again");
+            tracing::warn!(stream, %error, "could not confirm a job's result; it may be delivered again");
         }
     }
 
@@ -197,18 +213,22 @@ impl Queue {
                 let sent = Instant::now();
                 self.extend(lease, duration).await.map(|()| sent)
             };
-            match self.retry_until(renewed + duration, extend).await {
+            match self.retry_until(sleep_until(renewed + duration), extend).await {
                 Ok(sent) => renewed = sent,
                 Err(error) => return error,
             }
         }
     }
 
-    async fn retry_until<T, F>(&self, deadline: Instant, call: impl Fn() -> F) -> Result<T, Error>
+    async fn retry_until<T, F>(
+        &self,
+        deadline: impl Future<Output = ()>,
+        call: impl Fn() -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (mut backoff, patience) = (self.stream.shared().backoff(), deadline - Instant::now());
+        let (mut backoff, began) = (self.stream.shared().backoff(), Instant::now());
         let attempts = async {
             loop {
                 match call().await {
@@ -217,9 +237,11 @@ impl Queue {
                 }
             }
         };
-        timeout_at(deadline, attempts)
-            .await
-            .unwrap_or(Err(Error::Timeout(patience)))
+        tokio::select! {
+            biased;
+            done = attempts => done,
+            () = deadline => Err(Error::Timeout(began.elapsed())),
+        }
     }
 }
 

@@ -44,6 +44,10 @@ struct Faults {
     connections: AtomicUsize,
     /// Fails the next request about a stream. A long poll waits first, as before a timeout.
     fails_once: AtomicBool,
+    /// Sends only the head of a claim's job.
+    breaks_jobs: AtomicBool,
+    /// Set while a job is on its way, which takes a moment.
+    has_job: AtomicBool,
 }
 
 struct Linked {
@@ -87,6 +91,14 @@ async fn pass(
     };
     let is_cut = faults.ends_early.load(Relaxed) && !response.headers().contains_key("content-length");
     let (status, headers) = (response.status(), response.headers().clone());
+    if headers.contains_key("millrace-lease") {
+        faults.has_job.store(true, Relaxed);
+        sleep(Duration::from_millis(200)).await;
+        if faults.breaks_jobs.load(Relaxed) {
+            let broken = sleep(Duration::from_millis(200)).map(|()| Err::<String, _>("broken"));
+            return (status, headers, Body::from_stream(broken.into_stream())).into_response();
+        }
+    }
     let chunks = response.bytes_stream().take(if is_cut { 1 } else { usize::MAX });
     (status, headers, Body::from_stream(chunks)).into_response()
 }
@@ -201,6 +213,48 @@ async fn a_lost_read_is_sent_again_but_no_append() {
     faults.fails_once.store(true, Relaxed);
     let polled = timeout(PATIENCE / 2, api.bodies("seq_num=0&wait=60")).await;
     assert!(polled.expect("the second long poll does not wait").is_empty());
+}
+
+/// Creates a queue with one job in the home, and returns a caller for it at the member.
+async fn queue_with_job(Linked { home, member, .. }: &Linked) -> Caller {
+    let api = root(home).new_basin(json!({})).await;
+    let queue = json!({"stream": "q", "queue": {"prefix": "", "max_attempts": 1}});
+    api.ok(Call::Http(Method::POST, "/v1/streams", queue)).await;
+    api.new_stream(json!({})).await.write(&["x"]).await;
+    api.on("q").moved_to(member.addr)
+}
+
+#[tokio::test]
+async fn a_job_that_the_forwarder_cannot_pass_on_goes_back_without_an_attempt() {
+    let linked = linked().await;
+    let api = queue_with_job(&linked).await;
+    linked.faults.breaks_jobs.store(true, Relaxed);
+    api.refuses(Call::Claim, "hot_server").await;
+    let page = api
+        .ok(Call::Http(Method::GET, "/v1/streams/q/watched", Value::Null))
+        .await;
+    assert_eq!(
+        (&page["counts"]["ready"], &page["streams"][0]["attempts"]),
+        (&json!(1), &json!(0))
+    );
+    linked.faults.breaks_jobs.store(false, Relaxed);
+    assert!(api.ok(Call::Claim).await["lease"].is_string());
+}
+
+#[tokio::test]
+async fn a_stopping_forwarder_passes_on_a_job_that_is_on_its_way() {
+    // A slow machine may exceed the grace period.
+    eventually("the job arrives", async || {
+        let mut linked = linked().await;
+        let api = queue_with_job(&linked).await;
+        let stop = async {
+            eventually("it is leased", async || linked.faults.has_job.load(Relaxed)).await;
+            linked.member.begin_stop();
+        };
+        let (job, ()) = tokio::join!(api.ok(Call::Claim), stop);
+        job["lease"].is_string()
+    })
+    .await;
 }
 
 #[tokio::test]

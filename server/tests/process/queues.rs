@@ -132,6 +132,8 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
     assert_eq!(drain(&target, 1).await?, ["b"]);
     append(&target, "s1", "c").await?;
     assert_eq!(drain(&target, 1).await?, ["c"]);
+    let without_queue = run(millrace(&copy).args(["--exclude", QUEUE])).await;
+    assert!(without_queue.says("jobs is excluded"), "{without_queue:?}");
     Ok(())
 }
 
@@ -219,7 +221,9 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
     let mut worker = work("--timeout=1h", "second.log")?;
     append(&server, "s-slow", "one").await?;
     eventually("the program runs", async || !lines("s-slow").is_empty()).await;
+    // Two signals at once are one.
     worker.signal(Signal::TERM)?;
+    worker.signal(Signal::INT)?;
     worker.logged("stopping").await?;
     std::fs::write(dir.join("go"), "")?;
     assert!(worker.exit().await?.success());

@@ -3,6 +3,7 @@
 //! Both clusters authenticate the client. The protocols say where a request belongs, and `relay` moves its bytes.
 
 mod boundary;
+pub(crate) mod claim;
 pub(crate) mod outcome;
 mod relay;
 
@@ -19,6 +20,8 @@ use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt, stream};
 use http_body::Body as _;
 use millrace_api::error::ErrorCode;
+use millrace_api::json::Lease;
+use millrace_api::limits::CLAIM_STOP_GRACE;
 use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::extra_head_bytes;
@@ -26,7 +29,7 @@ use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
@@ -86,6 +89,16 @@ pub(crate) struct Envelope {
     /// See [`RequestContext::must_not_wait`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     must_not_wait: bool,
+    /// See [`RequestContext::returned_lease`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    returned_lease: Option<Lease>,
+}
+
+/// How the other cluster is to treat a request.
+#[derive(Clone, Copy, Default)]
+struct Terms {
+    must_not_wait: bool,
+    returned_lease: Option<Lease>,
 }
 
 /// What a relay must know of a request to end it cleanly.
@@ -95,6 +108,7 @@ pub(crate) struct Shape {
     pub kind: Kind,
     /// The response is one gRPC message, which a stopping node passes on with its trailers.
     pub is_unary: bool,
+    pub is_claim: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,6 +137,7 @@ pub(crate) async fn open_envelope(entrance: &Entrance, parts: &mut Parts) -> Res
         .ok_or_else(|| refused(format!("invalid {ENVELOPE} header")))?;
     if let Some(ctx) = parts.extensions.get_mut::<RequestContext>() {
         ctx.must_not_wait = envelope.must_not_wait;
+        ctx.returned_lease = envelope.returned_lease.map(Box::new);
         if let Some(client) = envelope.client {
             ctx.set_address(client);
         }
@@ -200,21 +215,49 @@ pub(crate) async fn read(
     body: Bytes,
 ) -> Result<Response, ServiceError> {
     parts.headers.remove(header::CONTENT_LENGTH);
-    let attempt = |must_not_wait| {
+    let attempt = |terms| {
         let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-        send_once(entrance, access.clone(), route.clone(), request, must_not_wait)
+        send_once(entrance, access.clone(), route.clone(), request, terms)
     };
     let is_lost =
         |error: &ServiceError| matches!(error.code(), Some(ErrorCode::Unavailable | ErrorCode::HotServer));
+    let stopping = async {
+        access.drained().await;
+        if route.shape.is_claim {
+            sleep(CLAIM_STOP_GRACE).await;
+        }
+    };
     let began = Instant::now();
-    if let Either::Right((sent, _)) = select(pin!(access.drained()), pin!(attempt(false))).await {
-        let response = sent?;
-        if !response.as_ref().is_err_and(is_lost) {
-            return response;
+    let first = match select(pin!(stopping), pin!(attempt(Terms::default()))).await {
+        Either::Right((sent, _)) => Some(sent?).filter(|it| !it.as_ref().is_err_and(is_lost)),
+        Either::Left(_) => None,
+    };
+    let response = match first {
+        Some(response) => response?,
+        None => {
+            let must_not_wait = began.elapsed() >= LONG_WAIT || access.drained().now_or_never().is_some();
+            Box::pin(attempt(Terms {
+                must_not_wait,
+                returned_lease: None,
+            }))
+            .await??
+        }
+    };
+    match Box::pin(claim::receive(&access, response)).await {
+        Ok(response) => Ok(response),
+        Err(lease) => {
+            // If this fails too, the lease expires.
+            let _ = Box::pin(attempt(Terms {
+                must_not_wait: true,
+                returned_lease: Some(lease),
+            }))
+            .await;
+            Err(not_applied(
+                "the job did not arrive whole, or this client's share of the memory for responses is full"
+                    .into(),
+            ))
         }
     }
-    let must_not_wait = began.elapsed() >= LONG_WAIT || access.drained().now_or_never().is_some();
-    Box::pin(attempt(must_not_wait)).await?
 }
 
 /// Returns the other cluster's response, whatever its status.
@@ -224,7 +267,7 @@ pub(crate) async fn send(
     route: Route,
     request: Request<Body>,
 ) -> Result<Response, ServiceError> {
-    send_once(entrance, access, route, request, false).await?
+    send_once(entrance, access, route, request, Terms::default()).await?
 }
 
 /// The outer error means that nothing was sent.
@@ -239,7 +282,10 @@ async fn send_once(
         default_basin,
     }: Route,
     request: Request<Body>,
-    must_not_wait: bool,
+    Terms {
+        must_not_wait,
+        returned_lease,
+    }: Terms,
 ) -> Result<Result<Response, ServiceError>, ServiceError> {
     let (mut parts, body) = request.into_parts();
     let basin = match &target {
@@ -259,6 +305,7 @@ async fn send_once(
         wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),
         accepts_gzip: shape.framing == Some(Framing::Content) && gzip::is_accepted(&parts),
         must_not_wait,
+        returned_lease,
     };
     parts.extensions.clear();
     for name in DROPPED_HEADERS {

@@ -35,7 +35,7 @@ use tonic::Status;
 
 use super::boundary::Boundary;
 use super::{
-    Framing, HAS_END_MARK, IS_GZIP, Kind, Shape, Target, UNRESPONSIVE, not_applied, outcome,
+    Framing, HAS_END_MARK, IS_GZIP, Kind, Shape, Target, UNRESPONSIVE, claim, not_applied, outcome,
     take_announcement,
 };
 use crate::grpc::trailers;
@@ -46,6 +46,8 @@ use crate::web::media;
 
 /// The other cluster has this long to end a request whose token is no longer valid here.
 const REVOCATION_GRACE: Duration = Duration::from_secs(2);
+/// The same for a read, which has no outcome to learn.
+const READ_REVOCATION_GRACE: Duration = Duration::from_millis(500);
 /// A response of at most this length is part of its request's state.
 const UNCOUNTED_BYTES_MAX: usize = 2048;
 
@@ -343,7 +345,10 @@ impl Relay {
             && unsent.boundary.is_some()
             && length.is_none();
         let length = length.and_then(|it| it.to_str().ok()?.parse::<usize>().ok());
-        if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX) {
+        // A job is counted where it is received.
+        if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX)
+            && !(self.shape.is_claim && parts.headers.contains_key(claim::LEASE))
+        {
             let buffer = self
                 .entrance
                 .clusters()
@@ -429,10 +434,11 @@ impl Relay {
             Some(why) = revoked => why,
             why = self.access.membership_ending() => why,
         };
-        sleep(REVOCATION_GRACE).await;
         if self.shape.kind == Kind::Read {
+            sleep(READ_REVOCATION_GRACE).await;
             why
         } else {
+            sleep(REVOCATION_GRACE).await;
             self.failed(why.to_string())
         }
     }

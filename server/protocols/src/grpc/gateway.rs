@@ -66,6 +66,7 @@ pub(super) async fn route(
             framing: Some(Framing::Grpc),
             kind,
             is_unary: method.has_one_reply(),
+            is_claim: method.is_claim(),
         };
         let route = Route {
             peer,

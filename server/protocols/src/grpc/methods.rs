@@ -98,6 +98,10 @@ impl Method {
         matches!(self.kind, Kind::Lease | Kind::Seek)
     }
 
+    pub fn is_claim(self) -> bool {
+        matches!(self.kind, Kind::Claim)
+    }
+
     pub fn is_unary_append(self) -> bool {
         matches!(self.kind, Kind::Append)
     }

@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::stream::small;
 use super::{SEEK_LEN_MAX, gate, names};
+use crate::forward::claim::{is_forwarded, name_lease};
 
 type Reply = Result<Response, Refusal>;
 
@@ -37,6 +38,7 @@ pub(super) fn router() -> Router {
 async fn claim(mut request: Request) -> Reply {
     let mut access = gate::access(request.extensions_mut())?;
     access.read_key(request.headers())?;
+    let has_forwarder = is_forwarded(request.headers());
     let request: ClaimRequest = small(request).await?;
     let (basin, queue) = (names::basin(&request.basin)?, names::stream(&request.queue)?);
     let options = ClaimOptions {
@@ -69,7 +71,11 @@ async fn claim(mut request: Request) -> Reply {
     head.extend_from_slice(&fields.encode_to_vec());
     let mut chunks = batch.into_parts(head);
     memory.until_sent(&mut chunks);
-    Ok(reply::chunks(chunks))
+    let mut response = reply::chunks(chunks);
+    if has_forwarder {
+        name_lease(&mut response, claimed.lease);
+    }
+    Ok(response)
 }
 
 async fn ack(mut request: Request) -> Reply {

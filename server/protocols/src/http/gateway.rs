@@ -185,9 +185,10 @@ fn linked_stream(parts: &Parts) -> Option<StreamName> {
 
 fn shape(parts: &Parts) -> Shape {
     let framing = framing(&parts.method, &parts.uri, &parts.headers);
+    let is_claim = routes::is_claim(&parts.method, parts.uri.path());
     let kind = match parts.method {
         Method::GET | Method::HEAD => Kind::Read,
-        _ if routes::is_claim(&parts.method, parts.uri.path()) => Kind::Read,
+        _ if is_claim => Kind::Read,
         _ if framing == Some(Framing::S2s) => Kind::AppendSession,
         _ => Kind::Other,
     };
@@ -195,6 +196,7 @@ fn shape(parts: &Parts) -> Shape {
         framing,
         kind,
         is_unary: false,
+        is_claim,
     }
 }
 

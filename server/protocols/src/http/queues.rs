@@ -12,6 +12,7 @@ use millrace_server_service::queues::{ClaimOptions, Job};
 use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{Call, headers};
+use crate::forward::claim::{is_forwarded, name_lease};
 use crate::web::body::{optional_json, required_json};
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
@@ -46,7 +47,11 @@ pub(super) async fn claim(
     body.shrink_to_fit();
     let mut chunks = vec![body.into()];
     let held = memory.until_sent(&mut chunks);
-    Ok(reply::holding(held, reply::parts(media::JSON, chunks)))
+    let mut response = reply::holding(held, reply::parts(media::JSON, chunks));
+    if is_forwarded(&headers) {
+        name_lease(&mut response, claimed.lease);
+    }
+    Ok(response)
 }
 
 macro_rules! with_lease {

@@ -52,6 +52,10 @@ impl Queue<'_> {
         if options.count == Some(0) {
             return Err(ServiceError::invalid("count must be at least 1 (got 0)"));
         }
+        if let Some(lease) = self.ctx.returned_lease.as_deref().copied() {
+            self.change(QueueChange::Release { lease, delay_ms: 0 }).await?;
+            return Ok(None);
+        }
         let deadline = Instant::now() + options.wait.unwrap_or(CLAIM_WAIT_DEFAULT).min(UNARY_WAIT_MAX);
         loop {
             self.limited(&self.record.name)
@@ -118,7 +122,7 @@ impl Queue<'_> {
         };
         let read = tokio::select! {
             biased;
-            read = self.read(&stream, name, &grant, options) => read,
+            read = self.read(&stream, name, &grant, lease_ms, options) => read,
             ended = self.keep_lease(lease, lease_ms, &mut renewed) => return ended.map(|()| None),
         };
         let job = match read {
@@ -204,6 +208,7 @@ impl Queue<'_> {
         stream: &StreamRecord,
         name: StreamName,
         grant: &Grant,
+        lease_ms: u64,
         options: ClaimOptions,
     ) -> Result<Job, ServiceError> {
         let request = ReadRequest {
@@ -220,10 +225,10 @@ impl Queue<'_> {
         ctx.holds = Some(Arc::default());
         let mut lookup = Lookup::of(&ctx, self.basin, stream);
         lookup.id.take_if(|_| planted(Bug::QueueReadByName));
-        let (limited, mut memory) = (
-            self.limited(&stream.name),
-            self.frontend.read_memory(ctx.client(), options.rendering),
-        );
+        let limited = self.limited(&stream.name);
+        // A worker that has stopped reading must not keep streams from the others for longer than its lease.
+        let memory = self.frontend.read_memory(ctx.client(), options.rendering);
+        let mut memory = memory.waiting_at_most(Duration::from_millis(lease_ms / 4));
         let (batch, view) = self
             .frontend
             .read_with_view(lookup, request, limited.as_ref(), &mut memory)

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::{join_all, pending};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
-use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
+use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_STOP_GRACE, LEASE_MAX, REPORT_PATIENCE};
 use millrace_api::proto::{Header, SequencedRecord};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
@@ -23,7 +23,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::program::{self, Program};
@@ -40,6 +40,8 @@ use crate::signals::terminal_closed;
 const CLAIMS_MAX: usize = 8;
 /// After a claim without a job, which a stopping node answers at once.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Signals within this time are one. `timeout`, for example, signals both its child and its process group.
+const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
 /// Run a program for the new records of a queue's streams
 ///
@@ -51,7 +53,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// MILLRACE_JOB_LEASE, MILLRACE_JOB_ATTEMPT, MILLRACE_JOB_SKIPPED and MILLRACE_JOB_CLOSED.
 ///
 /// Run any number of workers. SIGTERM or Ctrl-C lets the running programs finish, and a second one kills
-/// them. Create the queue with `millrace create BASIN/QUEUE --queue PREFIX`.
+/// them. A worker retries when the server is unreachable, except at its start. Create the queue with
+/// `millrace create BASIN/QUEUE --queue PREFIX`.
 #[derive(Args)]
 pub struct WorkArgs {
     /// The queue
@@ -125,18 +128,21 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         worker.work().await
     }));
     let mut slots = std::pin::pin!(slots);
+    let mut first_signal = None;
     loop {
-        tokio::select! {
+        let is_signal = tokio::select! {
             ended = &mut slots => return ended.into_iter().collect(),
-            () = &mut abandoned, if !worker.stop.is_cancelled() => {}
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-        if worker.stop.is_cancelled() {
+            () = &mut abandoned, if !worker.stop.is_cancelled() => false,
+            _ = interrupt.recv() => true,
+            _ = terminate.recv() => true,
+        };
+        if is_signal && first_signal.get_or_insert_with(Instant::now).elapsed() >= SAME_SIGNAL {
             return Err(Exit::Interrupted.because("killed the running programs; their jobs are retried"));
         }
-        note("stopping once the running programs have finished");
-        worker.stop.cancel();
+        if !worker.stop.is_cancelled() {
+            note("stopping once the running programs have finished");
+            worker.stop.cancel();
+        }
     }
 }
 
@@ -156,14 +162,20 @@ async fn output_closed() {
 
 impl Worker {
     async fn work(&self) -> Result<()> {
-        while let Some(claimed) = self.stop.run_until_cancelled(self.next_job()).await {
-            let (job, batch) = claimed?;
+        while let Some((job, batch)) = self.next_job().await? {
             self.handle(&job, &lines(&job, batch)?).await?;
         }
         Ok(())
     }
 
-    async fn next_job(&self) -> Result<(Claimed, ReadBatch)> {
+    /// Resolves this long after the stop has begun, or after the call if that is later.
+    async fn stopped_for(&self, time: Duration) {
+        self.stop.cancelled().await;
+        sleep(time).await;
+    }
+
+    /// `None` once the worker stops.
+    async fn next_job(&self) -> Result<Option<(Claimed, ReadBatch)>> {
         let _turn = self.claims.acquire().await;
         let request = ClaimRequest {
             wait: None,
@@ -171,9 +183,14 @@ impl Worker {
             count: Some(self.args.count),
         };
         let mut backoff = Backoff::default();
-        loop {
-            match self.queue.api.claim(request).await {
-                Ok(Some(job)) => return Ok(job),
+        while !self.stop.is_cancelled() {
+            let claimed = tokio::select! {
+                biased;
+                claimed = self.queue.api.claim(request) => claimed,
+                () = self.stopped_for(CLAIM_STOP_GRACE) => break,
+            };
+            match claimed {
+                Ok(Some(job)) => return Ok(Some(job)),
                 Ok(None) => backoff = Backoff::default(),
                 // The server has counted it as that stream's failure.
                 Err(error)
@@ -189,10 +206,14 @@ impl Worker {
                         Failure::from(error)
                     )));
                 }
-                Err(error) => backoff.after(error, Resend::Idempotent, Duration::MAX).await?,
+                Err(error) => {
+                    let pause = backoff.after(error, Resend::Idempotent, Duration::MAX);
+                    self.stop.run_until_cancelled(pause).await.transpose()?;
+                }
             }
             sleep(PAUSE).await;
         }
+        Ok(None)
     }
 
     /// Fails only if the program cannot be started for any job.
@@ -236,7 +257,10 @@ impl Worker {
     }
 
     async fn report(&self, job: &Claimed, result: Result<(), String>) {
-        let (lease, deadline) = (job.lease, Instant::now() + self.lease());
+        let lease = job.lease;
+        let deadline = async {
+            let _ = timeout(self.lease().max(REPORT_PATIENCE), self.stopped_for(self.lease())).await;
+        };
         let reported = match result {
             Ok(()) => {
                 self.post(
@@ -265,7 +289,7 @@ impl Worker {
         if let Err(error) = reported {
             warn(
                 job,
-                &format!("failed to report the result, so the job may run again: {error}"),
+                &format!("could not confirm the result, so the job may run again: {error}"),
             );
         }
     }
@@ -281,7 +305,10 @@ impl Worker {
         );
         loop {
             sleep_until(renewed + self.lease() / 3).await;
-            match self.post("/extend", &request, renewed + self.lease()).await {
+            match self
+                .post("/extend", &request, sleep_until(renewed + self.lease()))
+                .await
+            {
                 Ok(sent) => renewed = sent,
                 Err(error) => return error,
             }
@@ -289,7 +316,12 @@ impl Worker {
     }
 
     /// Retries until the deadline. Returns when the successful attempt was sent.
-    async fn post(&self, suffix: &str, body: &impl Serialize, deadline: Instant) -> Result<Instant> {
+    async fn post(
+        &self,
+        suffix: &str,
+        body: &impl Serialize,
+        deadline: impl Future<Output = ()>,
+    ) -> Result<Instant> {
         let mut why = "the server did not answer in time".to_owned();
         let attempts = async {
             let mut backoff = Backoff::default();
@@ -311,8 +343,12 @@ impl Worker {
                 }
             }
         };
-        let sent = timeout_at(deadline, attempts).await;
-        Ok(sent.map_err(|_| Exit::Unavailable.because(why))??)
+        let sent = tokio::select! {
+            biased;
+            sent = attempts => Some(sent?),
+            () = deadline => None,
+        };
+        sent.ok_or_else(|| Exit::Unavailable.because(why))
     }
 
     fn lease(&self) -> Duration {
