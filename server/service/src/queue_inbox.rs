@@ -1,5 +1,6 @@
 //! Carries the changes that requests ask of queues to the node's [`Dispatcher`](crate::queues::Dispatcher).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_api::json::Lease;
@@ -49,9 +50,26 @@ pub(crate) struct QueueInbox {
     pub arrived: Notify,
     /// Proposed items, by [`QueueChange::kind`].
     pub proposed: [Counter; QueueChange::KINDS.len()],
+    /// The nonces of the leases that have an [`ExemptExtension`].
+    exempt: Mutex<BTreeSet<u64>>,
+}
+
+/// An extension in progress that no rate has counted.
+pub(crate) struct ExemptExtension<'a>(&'a QueueInbox, u64);
+
+impl Drop for ExemptExtension<'_> {
+    fn drop(&mut self) {
+        self.0.exempt.lock().remove(&self.1);
+    }
 }
 
 impl QueueInbox {
+    /// `None` if the lease already has one.
+    pub fn exempt_extension(&self, lease: Lease) -> Option<ExemptExtension<'_>> {
+        let is_first = self.exempt.lock().insert(lease.nonce);
+        is_first.then(|| ExemptExtension(self, lease.nonce))
+    }
+
     /// Dropping the receiver withdraws the change, unless it is already proposed.
     pub fn submit(&self, queue: QueueKey, change: QueueChange, waits: bool) -> oneshot::Receiver<Reply> {
         let (reply, answer) = oneshot::channel();

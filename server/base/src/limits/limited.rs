@@ -134,10 +134,17 @@ impl Limited {
         self.retry(patience, recheck, || self.charge(batch)).await
     }
 
-    /// Counts other changes as so many appended batches, or refuses them.
+    /// Counts other changes as so many appended batches, or refuses them. What exceeds one second of the tightest rate
+    /// counts only against the calling token, so that one request cannot stop a basin's appends for minutes.
     pub fn take_batches(&self, count: usize) -> Result<(), ServiceError> {
-        self.ask_and_take(&[0, count as u64, 0])
-            .map_err(|exceeded| self.too_much(exceeded))
+        let rates = self.names().filter_map(|it| it.meter.limit().append_batches);
+        let shared = rates.fold(count as u64, |least, rate| least.min(rate.max(1)));
+        self.ask_and_take(&[0, shared, 0])
+            .map_err(|exceeded| self.too_much(exceeded))?;
+        if shared < count as u64 {
+            self.charge_failure(&[0, count as u64 - shared, 0]);
+        }
+        Ok(())
     }
 
     /// Charges the calling token for an append of so many bytes that could not be decoded.

@@ -34,7 +34,7 @@ impl Queue<'_> {
     ) -> Result<ListQueuedResponse, ServiceError> {
         self.frontend.metadata.linearize().await?;
         self.frontend.usage.basin_did(self.basin, Counter::ListStreams);
-        let (ids, next_start_after) = match status {
+        let (ids, mut next_start_after) = match status {
             Some(status) => self.page_of_rows(&request, status, limited)?,
             None => self.page_of_names(&request, limited)?,
         };
@@ -43,7 +43,19 @@ impl Queue<'_> {
             let counts = view.queue_state(self.record.id)?.unwrap_or_default().counts;
             Ok::<_, StoreError>((counts, self.positions(view, ids, &prefix)?))
         });
-        let (counts, positions) = read.map_err(|error| read_error(&error.into()))?;
+        let (counts, mut positions) = read.map_err(|error| read_error(&error.into()))?;
+        // The page has paid for no error text, and a page of rows for no name.
+        let unpaid = positions
+            .iter()
+            .map(|(record, row)| row.error.len() + status.map_or(0, |_| record.name.len()));
+        let count = limited.map_or(positions.len(), |it| charge_what_fits(it, unpaid));
+        if count < positions.len() {
+            positions.truncate(count);
+            next_start_after = positions.last().map(|(last, _)| match status {
+                Some(_) => last.id.to_string(),
+                None => last.name[self.ctx.caller.stream_prefix().len()..].to_owned(),
+            });
+        }
         let deadline = Instant::now() + OWNERS_TIMEOUT;
         let described = stream::iter(positions).map(|(record, row)| self.describe(record, row, deadline));
         let streams: Vec<_> = described.buffered(OWNER_REQUESTS_MAX).collect().await;
@@ -155,4 +167,18 @@ impl Queue<'_> {
             error: (row.attempts > 0).then_some(row.error),
         })
     }
+}
+
+/// Charges the first lengths, until they exceed one second of the rate. Returns their number.
+fn charge_what_fits(limited: &Limited, lengths: impl Iterator<Item = usize>) -> usize {
+    let rate = limited.read_rate().unwrap_or(u64::MAX);
+    let (mut count, mut bytes) = (0, 0);
+    for length in lengths {
+        (count, bytes) = (count + 1, bytes + length);
+        if bytes as u64 > rate {
+            break;
+        }
+    }
+    limited.has_read(bytes);
+    count
 }

@@ -107,8 +107,10 @@ impl<'a> Queue<'a> {
         let until_ms = self.leased_row(lease).await?.state.timer_ms();
         // Appends that use up the rate must not cost a worker its lease.
         let is_due = until_ms < Some(self.frontend.clock.time_for_expiry() + lease_ms * 3 / 4);
-        self.take_batches(1)
-            .or_else(|limited| if is_due { Ok(()) } else { Err(limited) })?;
+        let _exempt = match self.take_batches(1) {
+            Err(limited) if is_due => Some(self.frontend.queue_inbox.exempt_extension(lease).ok_or(limited)?),
+            taken => taken.map(|()| None)?,
+        };
         self.with_lease(QueueChange::Extend { lease, lease_ms }).await
     }
 

@@ -7,6 +7,7 @@ use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{RefusedSeek, SeekRefusal, SeekResponse, SeekTarget};
 use millrace_api::limits::SEEK_STREAMS_MAX;
+use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
 use millrace_metadata::query::StreamRecord;
@@ -28,9 +29,15 @@ impl Queue<'_> {
             );
             return Err(ServiceError::invalid(why));
         }
+        let names = targets.iter().map(|target| self.whole_name(target));
+        let names = names.collect::<Result<Vec<_>, _>>()?;
         self.take_batches(targets.len())?;
         self.frontend.metadata.linearize().await?;
-        let checked = try_join_all(targets.iter().map(|target| self.check(target))).await?;
+        let checks = names
+            .iter()
+            .zip(&targets)
+            .map(|(name, target)| self.check(name, target.next));
+        let checked = try_join_all(checks).await?;
         let changes = targets.iter().zip(checked).map(|(target, checked)| async move {
             let refusal = match checked {
                 Ok(stream) => self.seek_one(&stream, target.next).await?,
@@ -57,10 +64,7 @@ impl Queue<'_> {
         })
     }
 
-    async fn check(
-        &self,
-        target: &SeekTarget,
-    ) -> Result<Result<Arc<StreamRecord>, SeekRefusal>, ServiceError> {
+    fn whole_name(&self, target: &SeekTarget) -> Result<StreamName, ServiceError> {
         let name = self.ctx.caller.whole(&target.stream)?;
         if !name.starts_with(self.prefix()) {
             let why = format!(
@@ -69,14 +73,22 @@ impl Queue<'_> {
             );
             return Err(ServiceError::invalid(why));
         }
+        Ok(name)
+    }
+
+    async fn check(
+        &self,
+        name: &StreamName,
+        next: Option<SeqNum>,
+    ) -> Result<Result<Arc<StreamRecord>, SeekRefusal>, ServiceError> {
         let Some(stream) = self
             .frontend
-            .look_up(self.basin, &name)?
+            .look_up(self.basin, name)?
             .filter(|it| self.record.delivers(it))
         else {
             return Ok(Err(SeekRefusal::NotFound));
         };
-        let next = target.next.unwrap_or(0);
+        let next = next.unwrap_or(0);
         Ok(match self.tail_up_to(&stream, next).await? {
             None => Err(SeekRefusal::NotFound),
             Some(tail) if tail < next => Err(SeekRefusal::BeyondTail),

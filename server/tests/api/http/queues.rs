@@ -4,14 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use millrace_api::access::Scope;
 use millrace_testkit::wait::eventually;
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
 use reqwest::Method;
 use serde_json::{Value, json};
+use tempfile::NamedTempFile;
 use tokio::time::{sleep, timeout};
 
-use crate::http::access_tokens::{issue, operator_of, with};
+use crate::http::access_tokens::{issue, node, operator_of, with};
+use crate::http::memory::over_h2;
 use crate::http::support::{Api, Reply, TestNode};
 use crate::http::watches::{durable, scoped};
 use crate::http::{audit, limits};
@@ -377,6 +380,111 @@ async fn a_rate_limits_claims_but_no_acknowledgement_or_due_extension() {
         .expect(204);
     }
     ack(&api, &job).await.expect(204);
+}
+
+/// The queue `q` under these limits for one token and for every basin. Returns the operator, and then that token.
+async fn limited(token: &str, basin: &str) -> (TestNode, NamedTempFile, Api, Api) {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("[tokens.limited]\n{token}\n[basins.'*']\n{basin}")).unwrap();
+    let node = node(|it| it.limits = Some(file.path().to_owned()));
+    let operator = operator_of(&node).await;
+    create(&operator, "q", json!({"prefix": "s", "max_attempts": 1}))
+        .await
+        .expect(201);
+    let token = issue(&operator, json!({"id": "limited", "scope": Scope::all()})).await;
+    let limited = with(&operator, &token);
+    (node, file, operator, limited)
+}
+
+#[tokio::test]
+async fn a_large_seek_counts_against_its_token_and_does_not_stop_its_basin() {
+    let (_node, _file, operator, limited) = limited("append-batches = 1", "append-batches = 2").await;
+    let seek = |name| {
+        limited.post(
+            "/streams/q/seek",
+            json!({"streams": vec![json!({"stream": name}); 256]}),
+        )
+    };
+    for (name, status) in [("other", 422), ("other", 422), ("s1", 200)] {
+        seek(name).await.expect(status);
+    }
+    let wait: u64 = seek("s1")
+        .await
+        .expect(429)
+        .header("retry-after")
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!(wait > 128, "{wait}");
+    append(&operator, "s1", &["a"]).await;
+}
+
+#[tokio::test]
+async fn copies_of_a_due_extension_are_rate_limited() {
+    let (_node, _file, operator, limited) = limited("append-batches = 1", "").await;
+    append(&operator, "s1", &["a"]).await;
+    let job = claim(&operator, json!({"lease_secs": 60})).await;
+    let streams = vec![json!({"stream": "s2"}); 256];
+    limited
+        .post("/streams/q/seek", json!({"streams": streams}))
+        .await
+        .expect(200);
+    let extension = json!({"lease": job["lease"], "lease_secs": 3600});
+    let copies = (0..32).map(|_| limited.post("/streams/q/extend", extension.clone()));
+    let replies = futures::future::join_all(copies).await;
+    assert_eq!(replies.iter().filter(|it| it.status == 204).count(), 1);
+}
+
+#[tokio::test]
+async fn error_texts_count_toward_the_read_rate_and_end_a_page() {
+    let (_node, _file, operator, limited) = limited("read-bytes = '1500B'", "").await;
+    for name in ["s1", "s2", "s3", "s4"] {
+        append(&operator, name, &["a"]).await;
+        let failure = json!({"lease": claim(&operator, json!({})).await["lease"], "error": "e".repeat(800)});
+        operator.post("/streams/q/fail", failure).await.expect(204);
+    }
+    for query in ["state=parked", ""] {
+        let (mut sizes, mut after) = (Vec::new(), Some(String::new()));
+        while let Some(start) = &after {
+            let reply = limited
+                .get(&format!("/streams/q/watched?{query}&start_after={start}"))
+                .await;
+            if reply.status == 429 {
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+            let page = reply.expect(200).json();
+            sizes.push(page["streams"].as_array().unwrap().len());
+            after = page["next_start_after"].as_str().map(str::to_owned);
+        }
+        assert_eq!(sizes, [2, 2]);
+    }
+}
+
+#[tokio::test]
+async fn a_worker_that_has_stopped_reading_keeps_no_stream_while_it_waits_for_memory() {
+    let node = node(|it| it.memory = Some(ByteSize::mib(128)));
+    let operator = operator_of(&node).await;
+    create(&operator, "q", json!({"prefix": "s"})).await.expect(201);
+    let token = issue(&operator, json!({"id": "stalled", "scope": Scope::all()})).await;
+    let (stalled, mut unread) = (over_h2(&operator, &token), Vec::new());
+    for number in 0.. {
+        append(&operator, &format!("s{number}"), &[&"x".repeat(900_000)]).await;
+        let request = stalled.request(Method::POST, "/streams/q/claim");
+        let response = request.json(&json!({"lease_secs": 8})).send().await.unwrap();
+        if response.status() != 200 {
+            assert_eq!(response.status(), 502);
+            break;
+        }
+        unread.push(response);
+    }
+    let metrics = Reply::of(operator.client.get(node.metrics_url())).await.body;
+    let metrics = String::from_utf8_lossy(&metrics);
+    let extensions = metrics
+        .lines()
+        .find_map(|it| it.strip_prefix("millrace_queue_items_total{kind=\"extend\"} "));
+    // It gives up after a quarter of its lease.
+    assert!(extensions.unwrap().parse::<u64>().unwrap() <= 2, "{extensions:?}");
 }
 
 #[tokio::test]
