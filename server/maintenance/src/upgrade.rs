@@ -231,14 +231,14 @@ mod tests {
             })
             .await
             .unwrap();
-            let applied = meta.state().applied().unwrap();
+            let applied = meta.applied_index();
             finalizing.begin().await;
             finalizing.run(&Round::default()).await.unwrap();
             if members_version == earlier {
                 let refused = meta.finalize().await.unwrap_err().to_string();
                 assert!(refused.contains("location us"), "{refused}");
             }
-            assert_eq!(meta.state().applied().unwrap(), applied);
+            assert_eq!(meta.applied_index(), applied);
             meta.shutdown().await;
         }
     }

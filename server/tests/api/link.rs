@@ -48,6 +48,8 @@ struct Faults {
     breaks_jobs: AtomicBool,
     /// Set while a job is on its way, which takes a moment.
     has_job: AtomicBool,
+    /// Set when an answer about the stream `unanswered` has come, which it never passes on.
+    has_withheld: AtomicBool,
 }
 
 struct Linked {
@@ -73,7 +75,7 @@ async fn pass(
         }
         return StatusCode::BAD_GATEWAY.into_response();
     }
-    let is_poll = is_call("poll");
+    let (is_poll, is_unanswered) = (is_call("poll"), parts.uri.path().contains("/unanswered/"));
     if is_call("revoke")
         && (faults.revocations.fetch_add(1, Relaxed) + 1).is_multiple_of(faults.refuses_every.load(Relaxed))
     {
@@ -89,6 +91,10 @@ async fn pass(
     let (Ok(response), false) = (response, is_poll && faults.refuses_polls.load(Relaxed)) else {
         return StatusCode::BAD_GATEWAY.into_response();
     };
+    if is_unanswered {
+        faults.has_withheld.store(true, Relaxed);
+        std::future::pending::<()>().await;
+    }
     let is_cut = faults.ends_early.load(Relaxed) && !response.headers().contains_key("content-length");
     let (status, headers) = (response.status(), response.headers().clone());
     if headers.contains_key("millrace-lease") {
@@ -255,6 +261,26 @@ async fn a_stopping_forwarder_passes_on_a_job_that_is_on_its_way() {
         job["lease"].is_string()
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_revocation_ends_a_forwarded_append_without_saying_that_it_was_refused() {
+    let Linked { home, member, faults } = linked().await;
+    let api = root(&home)
+        .new_basin(json!({"create_stream_on_append": true}))
+        .await;
+    let token = root(&member)
+        .issue(json!({"id": "t", "scope": Scope::all()}))
+        .await;
+    let token = token.in_basin(&api.basin).on("unanswered");
+    let revoke = async {
+        eventually("it is applied", async || faults.has_withheld.load(Relaxed)).await;
+        root(&member)
+            .ok(Call::Http(Method::DELETE, "/v1/access-tokens/t", Value::Null))
+            .await;
+    };
+    let (appended, ()) = tokio::join!(token.append(crate::http::support::input(&["x"])), revoke);
+    appended.refused("other");
 }
 
 #[tokio::test]

@@ -81,6 +81,13 @@ class SocketActivationTest(unittest.TestCase):
         self.assertEqual(self.stored()[0].getsockname()[1], self.port)
         self.assertEqual(self.request().getresponse().status, 200)
 
+    def test_a_node_of_a_cluster_stores_nothing(self):
+        address = f"127.0.0.1:{free_port()}"
+        cluster = ["--node-id=1", f"--cluster-addr={address}", f"--peers=1={address}", "--cluster-plain"]
+        self.start(flags=[*cluster, f"--store=file://{self.work}/store"])
+        while b"READY=1" not in (message := self.supervisor.recv(1024)):
+            self.assertNotIn(b"FDSTORE", message)
+
     def test_a_socket_unit_keeps_its_port_and_must_match_the_address(self):
         port = self.enterContext(socket.create_server(("127.0.0.1", self.port)))
         for _ in range(2):

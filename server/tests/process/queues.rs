@@ -20,8 +20,12 @@ streams = [{ name = "jobs", queue = { prefix = "s", max_attempts = 1 } }]
 fn node(scratch: &Scratch) -> Result<Node> {
     let init = scratch.path().join("init.toml");
     std::fs::write(&init, INIT)?;
+    let limits = scratch.path().join("limits.toml");
+    std::fs::write(&limits, "[basins.'*']\nsessions = 24")?;
     Ok(Node::local(scratch.path(), "original").with([
         "--flush-interval=1h",
+        "--limits",
+        limits.to_str().unwrap(),
         "--init-file",
         init.to_str().unwrap(),
     ]))
@@ -154,7 +158,7 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
         let mut work = millrace(&[
             "work",
             QUEUE,
-            "--jobs=3",
+            "--jobs=50",
             timeout,
             "--url",
             server.url(),
@@ -228,6 +232,13 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
     std::fs::write(dir.join("go"), "")?;
     assert!(worker.exit().await?.success());
     until_parked(1).await;
+
+    // Only a few of the jobs wait in claims.
+    let refused = server
+        .api()
+        .metric("limit_refusals_total{limit=\"sessions\"}")
+        .await;
+    assert_eq!(refused, Some(0.0));
 
     at(&server, &["seek", QUEUE, "--from-start"]).await.assert_ok();
     assert_eq!(shown().await["counts"]["ready"], 4);

@@ -114,6 +114,16 @@ fn a_mark_passes_through_a_manifest_in_the_middle_of_a_stream() {
 }
 
 #[test]
+fn a_trim_within_a_manifest_keeps_its_time_when_that_is_unpacked() {
+    let mut model = shared();
+    let unpack = unpack_of(1, 1, pack(&mut model, 1, 0, 2));
+    trim(&mut model, 1, 2);
+    tick(&mut model, 200);
+    model.ok(unpack);
+    assert_eq!(model.view().erasure_mark(flushed_object(1)).unwrap(), Some(100));
+}
+
+#[test]
 fn a_delayed_command_does_not_set_the_clock_back_and_marks_in_the_future_are_due() {
     let mut model = shared();
     trim(&mut model, 1, 5);

@@ -177,6 +177,8 @@ fn only_the_current_lease_changes_a_stream() {
             (LeaseLost, before)
         );
     }
+    // No claim has ended the expired lease.
+    assert_eq!(seek(&mut model, 1 << 30, 1, Some(5)), Done);
 }
 
 #[test]

@@ -285,7 +285,7 @@ async fn an_object_with_a_damaged_footer_is_rewritten_from_the_metadata() {
 async fn a_frame_is_cut_only_after_the_grace_and_only_if_it_can_be_parsed() {
     let fixture = Fixture::new().await;
     // The fixture's frames hold no valid records.
-    let object = fixture.flush_changed(5, 1, |flushed, _| flushed.trim = 2).await;
+    let object = fixture.flush_changed(5, 1, |flushed, _| flushed.trim = 1).await;
     scanned(&fixture).await;
     assert_eq!(erase(&fixture, HOUR).await, None);
     assert!(

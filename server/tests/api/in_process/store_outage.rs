@@ -225,6 +225,10 @@ async fn a_stuck_flush_is_reported_and_makes_a_trim_overdue_despite_a_restart() 
     };
     let node = Running::start_in(dir.path(), with_faults(&faults), quick).await;
     node.create(&name).await.unwrap();
+    let other = stream("other");
+    node.create(&other).await.unwrap();
+    node.append(&other, &[b"a"]).await.unwrap();
+    eventually("it is flushed", async || node.flushed_records(&other) == 1).await;
     trim_without_flush(&node, 85).await;
     assert!(node.has_condition("flush_failing"));
     node.stop().await;
@@ -236,6 +240,11 @@ async fn a_stuck_flush_is_reported_and_makes_a_trim_overdue_despite_a_restart() 
         conditions.iter().any(|it| it.why.contains("is not flushed")),
         "{conditions:?}"
     );
+    // A later deletion does not hide it.
+    faults.add(Rule::new(Fault::FailBefore).op(Op::Delete));
+    node.delete(&other).await;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert!(node.has_condition("erasure_overdue"));
     faults.heal();
     eventually("it is resolved", async || !node.has_condition("erasure_overdue")).await;
     // The next stuck flush has only new records.

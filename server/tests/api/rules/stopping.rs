@@ -226,7 +226,12 @@ async fn a_request_that_still_waits_at_the_stop_timeout_is_told_that_it_was_not_
         send(&api, "HEAD s", &[], "").await.expect(200);
         node.begin_stop();
     });
+    let began = tokio::time::Instant::now();
     let (waited, ()) = tokio::join!(biased; send(&api, "POST s", &second, &body), stop);
+    assert!(
+        began.elapsed() >= Duration::from_secs(2),
+        "only the last second is for refusals"
+    );
     // A forwarder cannot know what the owner does with it.
     if crate::cell::is_forwarded() {
         waited.expect_error(500, "other");

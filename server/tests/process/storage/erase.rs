@@ -99,7 +99,15 @@ async fn erase_leaves_nothing_in_the_files_and_lists_earlier_backups() -> Result
         .await;
         remove(&server.api()).await?;
         assert!(find(scratch.path(), "secret-").is_some());
-        let ran = operate(&node, &["storage", "erase", "--json"]).await.assert_ok();
+        let (has_ended, mut during) = (std::cell::Cell::new(false), Vec::new());
+        let erase = operate(&node, &["storage", "erase", "--json"]).inspect(|_| has_ended.set(true));
+        let back_up = async {
+            while !has_ended.get() && during.len() < 3 {
+                let made = operate(&node, &["backup", "create", "--to", &url, "--json"]).await;
+                during.push(made.assert_ok().json());
+            }
+        };
+        let ran = tokio::join!(biased; erase, back_up).0.assert_ok();
         // Each step has one line, with its name after the counts.
         let steps = Vec::from_iter(ran.stderr.lines().map(|it| it.rsplit(char::is_numeric).next()));
         assert!(
@@ -108,13 +116,13 @@ async fn erase_leaves_nothing_in_the_files_and_lists_earlier_backups() -> Result
         );
         let erased = ran.json();
         assert_eq!(find(scratch.path(), "secret-"), None);
-        assert!(
-            erased["backups"]
-                .as_array()
-                .unwrap()
-                .contains(&backup.json()["id"]),
-            "{erased}, {backup:?}"
-        );
+        for backup in during.into_iter().chain([backup.json()]) {
+            let is_earlier =
+                backup["began_ms"].as_u64().unwrap() <= erased["backups_before_ms"].as_u64().unwrap();
+            let is_listed = erased["backups"].as_array().unwrap().contains(&backup["id"]);
+            assert_eq!(is_listed, is_earlier, "{erased}, {backup}");
+        }
+        assert_ne!(erased["backups"], serde_json::json!([]));
         operate(&node, &["storage", "verify"]).await.assert_ok();
         plant(&node, UNKNOWN);
         operate(&node, &["storage", "erase"]).await.assert_fails(UNKNOWN);
