@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock};
 use http::Extensions;
 use millrace_api::config::{Named, StreamConfig};
 use millrace_api::id::StreamId;
-use millrace_api::json::Lease;
 use millrace_api::name::{AccessTokenId, LocationName};
 use millrace_server_base::memory::Client;
 use millrace_server_base::traces::TraceParent;
@@ -46,8 +45,6 @@ pub struct RequestContext {
     pub(crate) holds: Option<Arc<RequestHolds>>,
     /// A long poll ends at once, because the node that has forwarded it is stopping or has already waited.
     pub must_not_wait: bool,
-    /// A claim only ends this lease, whose job the node that has forwarded it could not pass on.
-    pub returned_lease: Option<Box<Lease>>,
 }
 
 /// The streams with a TTL that one request uses.
@@ -99,7 +96,6 @@ impl RequestContext {
             stream_config: None,
             holds: None,
             must_not_wait: false,
-            returned_lease: None,
         });
         &INTERNAL
     }

@@ -257,7 +257,8 @@ async fn a_stopping_forwarder_passes_on_a_job_that_is_on_its_way() {
             eventually("it is leased", async || linked.faults.has_job.load(Relaxed)).await;
             linked.member.begin_stop();
         };
-        let (job, ()) = tokio::join!(api.ok(Call::Claim), stop);
+        let claim = Call::Http(Method::POST, "/v1/streams/q/claim", json!({}));
+        let (job, ()) = tokio::join!(api.ok(claim), stop);
         job["lease"].is_string()
     })
     .await;

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
 use futures::stream;
 use http_body::Frame;
@@ -15,13 +15,7 @@ use millrace_api::json::Lease;
 use millrace_server_base::memory::Held;
 use millrace_server_service::access::Access;
 
-use super::ENVELOPE;
-
 pub(super) const LEASE: HeaderName = HeaderName::from_static("millrace-lease");
-
-pub(crate) fn is_forwarded(request: &HeaderMap) -> bool {
-    request.contains_key(ENVELOPE)
-}
 
 pub(crate) fn name_lease(response: &mut Response, lease: Lease) {
     let text = HeaderValue::try_from(lease.to_string()).expect("a lease is ASCII");

@@ -89,9 +89,9 @@ pub(crate) struct Envelope {
     /// See [`RequestContext::must_not_wait`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     must_not_wait: bool,
-    /// See [`RequestContext::returned_lease`].
+    /// A claim only gives back this lease, whose job the forwarder could not pass on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    returned_lease: Option<Lease>,
+    pub returned_lease: Option<Lease>,
 }
 
 /// How the other cluster is to treat a request.
@@ -137,7 +137,6 @@ pub(crate) async fn open_envelope(entrance: &Entrance, parts: &mut Parts) -> Res
         .ok_or_else(|| refused(format!("invalid {ENVELOPE} header")))?;
     if let Some(ctx) = parts.extensions.get_mut::<RequestContext>() {
         ctx.must_not_wait = envelope.must_not_wait;
-        ctx.returned_lease = envelope.returned_lease.map(Box::new);
         if let Some(client) = envelope.client {
             ctx.set_address(client);
         }

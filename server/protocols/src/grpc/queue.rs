@@ -20,7 +20,8 @@ use tonic::Status;
 
 use super::stream::small;
 use super::{SEEK_LEN_MAX, gate, names};
-use crate::forward::claim::{is_forwarded, name_lease};
+use crate::forward::Envelope;
+use crate::forward::claim::name_lease;
 
 type Reply = Result<Response, Refusal>;
 
@@ -38,9 +39,13 @@ pub(super) fn router() -> Router {
 async fn claim(mut request: Request) -> Reply {
     let mut access = gate::access(request.extensions_mut())?;
     access.read_key(request.headers())?;
-    let has_forwarder = is_forwarded(request.headers());
+    let envelope = request.extensions_mut().remove::<Envelope>();
     let request: ClaimRequest = small(request).await?;
     let (basin, queue) = (names::basin(&request.basin)?, names::stream(&request.queue)?);
+    if let Some(lease) = envelope.as_ref().and_then(|it| it.returned_lease) {
+        access.release(&basin, &queue, lease).await?;
+        return Ok(reply::message(&ClaimResponse::default()));
+    }
     let options = ClaimOptions {
         wait: request.wait_ms.map(Duration::from_millis),
         lease_secs: request.lease_secs,
@@ -72,7 +77,7 @@ async fn claim(mut request: Request) -> Reply {
     let mut chunks = batch.into_parts(head);
     memory.until_sent(&mut chunks);
     let mut response = reply::chunks(chunks);
-    if has_forwarder {
+    if envelope.is_some() {
         name_lease(&mut response, claimed.lease);
     }
     Ok(response)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
@@ -12,7 +13,8 @@ use millrace_server_service::queues::{ClaimOptions, Job};
 use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{Call, headers};
-use crate::forward::claim::{is_forwarded, name_lease};
+use crate::forward::Envelope;
+use crate::forward::claim::name_lease;
 use crate::web::body::{optional_json, required_json};
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
@@ -21,6 +23,7 @@ pub(super) async fn claim(
     mut call: Call,
     Basin(basin): Basin,
     StreamPath(queue): StreamPath,
+    envelope: Option<Extension<Envelope>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
@@ -28,6 +31,10 @@ pub(super) async fn claim(
     call.access.read_key(&headers)?;
     let format = headers::format(&headers)?;
     let request: ClaimRequest = optional_json(&budget, &headers, body).await?.unwrap_or_default();
+    if let Some(lease) = envelope.as_ref().and_then(|it| it.returned_lease) {
+        call.access.release(&basin, &queue, lease).await?;
+        return Ok(reply::empty(StatusCode::NO_CONTENT));
+    }
     let options = ClaimOptions {
         wait: request.wait.map(|secs| Duration::from_secs(secs.into())),
         lease_secs: request.lease_secs,
@@ -48,7 +55,7 @@ pub(super) async fn claim(
     let mut chunks = vec![body.into()];
     let held = memory.until_sent(&mut chunks);
     let mut response = reply::holding(held, reply::parts(media::JSON, chunks));
-    if is_forwarded(&headers) {
+    if envelope.is_some() {
         name_lease(&mut response, claimed.lease);
     }
     Ok(response)

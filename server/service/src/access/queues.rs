@@ -3,7 +3,7 @@
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    AckRequest, ExtendRequest, FailRequest, ListQueuedResponse, QueueSpec, QueueStatus, SeekResponse,
+    AckRequest, ExtendRequest, FailRequest, Lease, ListQueuedResponse, QueueSpec, QueueStatus, SeekResponse,
     SeekTarget,
 };
 use millrace_api::limits::SEEK_STREAMS_MAX;
@@ -111,6 +111,19 @@ impl Access {
             .fail(request.lease, &request.error.unwrap_or_default())
             .await;
         done.map_err(|error| self.redact_error(error))
+    }
+
+    pub async fn release(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        lease: Lease,
+    ) -> Result<(), ServiceError> {
+        let (queue, _) = self.enter_queue(Operation::Append, basin, name).await?;
+        queue
+            .release(lease)
+            .await
+            .map_err(|error| self.redact_error(error))
     }
 
     pub async fn seek(

@@ -52,10 +52,6 @@ impl Queue<'_> {
         if options.count == Some(0) {
             return Err(ServiceError::invalid("count must be at least 1 (got 0)"));
         }
-        if let Some(lease) = self.ctx.returned_lease.as_deref().copied() {
-            self.change(QueueChange::Release { lease, delay_ms: 0 }).await?;
-            return Ok(None);
-        }
         let deadline = Instant::now() + options.wait.unwrap_or(CLAIM_WAIT_DEFAULT).min(UNARY_WAIT_MAX);
         loop {
             self.limited(&self.record.name)

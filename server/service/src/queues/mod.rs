@@ -119,6 +119,12 @@ impl<'a> Queue<'a> {
         self.with_lease(failure(lease, error)).await
     }
 
+    /// Ends the lease of a job that has not reached its worker, without counting an attempt.
+    pub async fn release(&self, lease: Lease) -> Result<(), ServiceError> {
+        self.leased_row(lease).await?;
+        self.with_lease(QueueChange::Release { lease, delay_ms: 0 }).await
+    }
+
     /// Refuses a lease that has ended, so that it costs no entry.
     async fn leased_row(&self, lease: Lease) -> Result<QueueRow, ServiceError> {
         let read = || {

@@ -91,9 +91,9 @@ async fn a_lease_is_extended_until_it_is_lost_and_a_deleted_queue_ends_the_loop(
 
 #[tokio::test]
 async fn a_stop_still_handles_a_job_that_is_on_its_way() {
-    let node = TestNode::start(|_| {});
     // A slow machine may exceed the grace period.
     eventually("the job is handled", async || {
+        let node = TestNode::start(|_| {});
         let ((_, queue), handled) = (queue_of(&node, &["x"]).await, Cell::new(false));
         let working = queue.work_until(tokio::task::yield_now(), WorkOptions::default(), async |_| {
             handled.set(true);
@@ -110,35 +110,33 @@ async fn an_outage_cancels_a_handler_when_its_lease_ends_but_a_result_is_retried
     const LEASE: Duration = Duration::from_secs(60);
     let node = TestNode::start(|_| {});
     let (_, queue) = queue_of(&node, &["x-done", "x-hang"]).await;
-    let (is_down, guards) = (CancellationToken::new(), RefCell::new(Vec::new()));
-    let stop = async {
+    let [is_down, stop] = [(); 2].map(|()| CancellationToken::new());
+    let (options, guards) = (
+        WorkOptions::default().concurrency(2).lease(LEASE),
+        RefCell::new(Vec::new()),
+    );
+    let working = queue.work_until(stop.cancelled(), options, async |job| {
+        let (_guard, ended) = tokio::sync::oneshot::channel::<()>();
+        guards.borrow_mut().push(ended);
+        is_down.cancelled().await;
+        if job.stream == "x-hang" {
+            pending::<()>().await;
+        }
+        Ok::<_, Error>(())
+    });
+    let outage = async {
         eventually("both run", async || guards.borrow().len() == 2).await;
         drop(node);
         tokio::time::pause();
         is_down.cancel();
-        let (began, guards) = (Instant::now(), guards.take());
-        futures::future::join_all(guards).await;
+        let began = Instant::now();
+        futures::future::join_all(guards.take()).await;
         assert!(began.elapsed() <= LEASE + Duration::from_secs(1));
         sleep(LEASE).await;
+        stop.cancel();
+        Instant::now()
     };
-    let stopped_at = Cell::new(None);
-    let stop = async {
-        stop.await;
-        stopped_at.set(Some(Instant::now()));
-    };
-    let working = queue.work_until(
-        stop,
-        WorkOptions::default().concurrency(2).lease(LEASE),
-        async |job| {
-            let (_guard, ended) = tokio::sync::oneshot::channel::<()>();
-            guards.borrow_mut().push(ended);
-            is_down.cancelled().await;
-            if job.stream == "x-hang" {
-                pending::<()>().await;
-            }
-            Ok::<_, Error>(())
-        },
-    );
-    working.await.unwrap();
-    assert_eq!(stopped_at.get().unwrap().elapsed().as_secs(), LEASE.as_secs());
+    let (ended, stopped_at) = tokio::join!(working, outage);
+    ended.unwrap();
+    assert_eq!(stopped_at.elapsed().as_secs(), LEASE.as_secs());
 }

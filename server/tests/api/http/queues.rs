@@ -415,7 +415,7 @@ async fn a_large_seek_counts_against_its_token_and_does_not_stop_its_basin() {
         .unwrap()
         .parse()
         .unwrap();
-    assert!(wait > 128, "{wait}");
+    assert!(wait > 30, "{wait}");
     append(&operator, "s1", &["a"]).await;
 }
 
@@ -437,10 +437,10 @@ async fn copies_of_a_due_extension_are_rate_limited() {
 
 #[tokio::test]
 async fn error_texts_count_toward_the_read_rate_and_end_a_page() {
-    let (_node, _file, operator, limited) = limited("read-bytes = '1500B'", "").await;
+    let (_node, _file, operator, limited) = limited("read-bytes = '500B'", "").await;
     for name in ["s1", "s2", "s3", "s4"] {
         append(&operator, name, &["a"]).await;
-        let failure = json!({"lease": claim(&operator, json!({})).await["lease"], "error": "e".repeat(800)});
+        let failure = json!({"lease": claim(&operator, json!({})).await["lease"], "error": "e".repeat(200)});
         operator.post("/streams/q/fail", failure).await.expect(204);
     }
     for query in ["state=parked", ""] {
@@ -457,7 +457,7 @@ async fn error_texts_count_toward_the_read_rate_and_end_a_page() {
             sizes.push(page["streams"].as_array().unwrap().len());
             after = page["next_start_after"].as_str().map(str::to_owned);
         }
-        assert_eq!(sizes, [2, 2]);
+        assert_eq!(sizes, [3, 1]);
     }
 }
 

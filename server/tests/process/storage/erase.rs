@@ -117,8 +117,8 @@ async fn erase_leaves_nothing_in_the_files_and_lists_earlier_backups() -> Result
         let erased = ran.json();
         assert_eq!(find(scratch.path(), "secret-"), None);
         for backup in during.into_iter().chain([backup.json()]) {
-            let is_earlier =
-                backup["began_ms"].as_u64().unwrap() <= erased["backups_before_ms"].as_u64().unwrap();
+            let time = |text: &serde_json::Value| serde_json::from_value::<Rfc3339>(text.clone()).unwrap().0;
+            let is_earlier = time(&backup["began_at"]) <= time(&erased["backups_before"]);
             let is_listed = erased["backups"].as_array().unwrap().contains(&backup["id"]);
             assert_eq!(is_listed, is_earlier, "{erased}, {backup}");
         }

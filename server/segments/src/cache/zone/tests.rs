@@ -329,7 +329,10 @@ async fn a_bad_range_from_a_page_that_was_not_kept_is_reloaded_from_the_store() 
         let seen = read(len).await;
         assert_eq!(seen == [0xff; 10][..], len == 10);
         cache.kept.forget(key, |_| true).await;
-        cache.forget_range(object, OBJECT_LEN, range(len), &seen).await;
+        // After a second bad copy, pages would bypass the other nodes too.
+        if len == 10 {
+            cache.forget_range(object, OBJECT_LEN, range(len), &seen).await;
+        }
         assert_eq!(read(len).await, cell.written(page)[..len as usize]);
     }
 }
