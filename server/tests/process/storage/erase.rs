@@ -1,5 +1,7 @@
 //! Removed records leave the real files: by `millrace storage erase`, and by themselves.
 
+use futures::FutureExt;
+use millrace_api::json::Rfc3339;
 use millrace_client::{Batch, Client};
 use reqwest::Method;
 
