@@ -40,8 +40,16 @@ export async function work(options: Queue, handle: Handler): Promise<never> {
 
 async function run(queue: Required<Queue>, job: Job, handle: Handler): Promise<void> {
   const [{ lease, next }, lost] = [job, new AbortController()];
-  const extend = () => post(queue, "extend", { lease, lease_secs: queue.leaseSecs }).catch((why) => lost.abort(why));
-  const timer = setInterval(extend, (queue.leaseSecs * 1000) / 3);
+  const [leaseMs, done] = [queue.leaseSecs * 1000, new AbortController()];
+  const keepLease = async () => {
+    for (let renewed = Date.now(); ; ) {
+      await sleep(Math.max(renewed + leaseMs / 3 - Date.now(), 0), undefined, { signal: done.signal });
+      const sent = Date.now();
+      await post(queue, "extend", { lease, lease_secs: queue.leaseSecs }, renewed + leaseMs);
+      renewed = sent;
+    }
+  };
+  keepLease().catch((why) => done.signal.aborted || lost.abort(why));
   try {
     await handle(job, lost.signal);
   } catch (error) {
@@ -50,14 +58,20 @@ async function run(queue: Required<Queue>, job: Job, handle: Handler): Promise<v
     await post(queue, "fail", { lease, error: [...String(error)].slice(0, 200).join("") });
     return;
   } finally {
-    clearInterval(timer);
+    done.abort();
   }
   await post(queue, "ack", { lease, next });
 }
 
-/** Rejects if the server refuses the request, or has not answered for as long as a lease. */
-async function post(queue: Required<Queue>, action: string, body: Record<string, string | number>): Promise<string> {
-  const deadline = Date.now() + queue.leaseSecs * 1000;
+/** Retries for five minutes by default, because even an expired lease is valid until a claim ends it. */
+async function post(
+  queue: Required<Queue>,
+  action: string,
+  body: Record<string, string | number>,
+  deadline = Date.now() + 300_000,
+): Promise<string> {
+  // A node that hangs must leave time to try another.
+  const limitSecs = "wait" in body ? Number(body.wait) + 10 : Math.min(Math.max(queue.leaseSecs / 5, 1), 10);
   const url = `${queue.url.replace(/\/+$/, "")}/v1/streams/${encodeURIComponent(queue.name)}/${action}`;
   for (let attempt = 0; ; attempt++) {
     const [status, text] = await fetch(url, {
@@ -69,13 +83,13 @@ async function post(queue: Required<Queue>, action: string, body: Record<string,
         "content-type": "application/json",
       },
       body: JSON.stringify(body),
-      signal: AbortSignal.timeout((Number(body.wait ?? 0) + 10) * 1000),
+      signal: AbortSignal.timeout(Math.ceil(Math.max(Math.min(limitSecs * 1000, deadline - Date.now()), 1))),
     })
       .then(async (response) => [response.status, await response.text()] as const)
       .catch((error) => [503, String(error.cause ?? error)] as const);
     if (status < 300) return text;
     const isTemporary = status >= 500 || status === 408 || status === 429;
-    if (!isTemporary || Date.now() > deadline) throw new Error(`failed to ${action}: ${text}`);
+    if (!isTemporary || Date.now() + 500 > deadline) throw new Error(`failed to ${action}: ${text}`);
     if (attempt === 0) console.warn(`failed to ${action} at ${queue.url}, retrying: ${text}`);
     await sleep(500);
   }

@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 
 class RefusedError(Exception):
-    """The server has refused a request, or has not answered for as long as a lease."""
+    """The server has refused a request, or has not answered in time."""
 
 
 @dataclass
@@ -44,9 +44,11 @@ class Queue:
         done, job["lost"] = Event(), Event()
 
         def extend() -> None:
+            renewed = time.monotonic()
             try:
-                while not done.wait(self.lease_secs / 3):
-                    self.post("extend", lease=job["lease"], lease_secs=self.lease_secs)
+                while not done.wait(renewed + self.lease_secs / 3 - time.monotonic()):
+                    deadline, renewed = renewed + self.lease_secs, time.monotonic()
+                    self.post("extend", deadline, lease=job["lease"], lease_secs=self.lease_secs)
             except RefusedError:
                 job["lost"].set()
 
@@ -61,23 +63,25 @@ class Queue:
         finally:
             done.set()
 
-    def post(self, action: str, **body: Any) -> Any:
+    def post(self, action: str, deadline: float | None = None, **body: Any) -> Any:
+        """Retries for five minutes by default, because even an expired lease is valid until a claim ends it."""
         headers = {"authorization": f"Bearer {self.token}", "s2-basin": self.basin, "content-type": "application/json"}
         headers["s2-format"] = self.format
         url = f"{self.url.rstrip('/')}/v1/streams/{quote(self.name, safe='')}/{action}"
-        deadline = time.monotonic() + self.lease_secs
+        deadline = deadline or time.monotonic() + 300
+        # A node that hangs must leave time to try another.
+        limit = body["wait"] + 10 if "wait" in body else min(max(self.lease_secs / 5, 1), 10)
         for attempt in count():
+            timeout = max(min(limit, deadline - time.monotonic()), 0.01)
             try:
-                with urlopen(
-                    Request(url, json.dumps(body).encode(), headers), timeout=body.get("wait", 0) + 10
-                ) as reply:
+                with urlopen(Request(url, json.dumps(body).encode(), headers), timeout=timeout) as reply:
                     return json.loads(reply.read() or "null")
             except HTTPError as error:
                 with error:
                     why, is_temporary = error.read().decode(), error.code >= 500 or error.code in (408, 429)
             except (OSError, HTTPException) as error:
                 why, is_temporary = str(error), True
-            if not is_temporary or time.monotonic() > deadline:
+            if not is_temporary or time.monotonic() + 0.5 > deadline:
                 raise RefusedError(f"failed to {action}: {why}")
             if attempt == 0:
                 log.warning("failed to %s at %s, retrying: %s", action, self.url, why)

@@ -6,7 +6,7 @@ mod work;
 use std::time::Duration;
 
 use millrace_api::grpc::{self, AckRequest, ClaimRequest, ExtendRequest, FailRequest};
-use millrace_api::limits::{CLAIM_WAIT_DEFAULT, QUEUE_ERROR_LEN_MAX};
+use millrace_api::limits::{CLAIM_WAIT_DEFAULT, QUEUE_ERROR_LEN_MAX, attempt_timeout};
 
 pub use self::steer::{QueuePage, QueuedStream, StreamState};
 pub use self::work::WorkOptions;
@@ -254,8 +254,9 @@ impl Queue {
             lease_secs: Some(whole_secs(duration)),
         };
         let call = |channel, request| async move { rpc::queue(channel).extend(request).await };
+        let limit = attempt_timeout(duration).min(self.stream.shared().request_timeout);
         self.stream
-            .call(Safety::Idempotent, message, call)
+            .call_within(limit, Safety::Idempotent, message, call)
             .await
             .map(drop)
     }

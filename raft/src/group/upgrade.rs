@@ -206,7 +206,7 @@ impl Meta {
         let why = format!(
             "{what} needs version {needs} of the cluster, which is at version {version}: once every \
              node runs a release that supports it, finalize the upgrade with `millrace cluster upgrade \
-             finalize`. For a standalone node, restart it with --finalize-after 0s"
+             finalize`"
         );
         Err(refused(why))
     }

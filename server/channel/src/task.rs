@@ -228,6 +228,7 @@ impl ChannelTask {
         // The previous owner's last prompt events and wake-ups may be lost.
         if self.watching.has_watches() {
             self.state.flush_records_soon();
+            self.watching.note_recovered(&mut self.state);
         }
         loop {
             let deadline = self.deadline(idle_at, now);

@@ -103,6 +103,24 @@ impl Watching {
         }
     }
 
+    /// Notes the tails that a takeover has recovered, so that their queues do not depend on its flush.
+    pub(crate) fn note_recovered(&mut self, state: &mut ChannelState) {
+        if self.meta.state().watch_totals().is_ok_and(|it| it.queues == 0) {
+            return;
+        }
+        for (stream, streamlet) in state.streams_mut() {
+            if streamlet.is_undecided || streamlet.tail() == streamlet.flushed() {
+                continue;
+            }
+            if let Err(error) = self.update(*stream, &mut streamlet.watchers) {
+                tracing::error!(%stream, %error, "failed to read the queues of a stream");
+            }
+            for queue in streamlet.watchers.watched.iter().flat_map(|it| &it.queues) {
+                self.tails.note(*queue, *stream, streamlet.tail().seq_num);
+            }
+        }
+    }
+
     fn update(&mut self, stream: StreamId, watchers: &mut Watchers) -> Result<(), StoreError> {
         if let Some((basin, revision)) = watchers.revision
             && self.revision(basin)? == Some(revision)

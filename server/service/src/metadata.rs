@@ -147,7 +147,6 @@ pub(crate) fn needs_feature(what: &str, feature: Feature) -> String {
     let since = feature.since();
     format!(
         "{what} needs version {since} of the cluster: once every node runs a release that supports it, finalize \
-         the upgrade with `millrace cluster upgrade finalize`. For a standalone node, restart it with \
-         --finalize-after 0s"
+         the upgrade with `millrace cluster upgrade finalize`"
     )
 }

@@ -11,6 +11,7 @@ use millrace_server_base::metrics::Counter;
 use millrace_server_channel::acked_tails::QueueKey;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 /// Requests whose clients have left are pruned at each multiple of this count.
 const PRUNE_EVERY: usize = 4096;
@@ -95,6 +96,8 @@ impl QueueInbox {
 /// A lease that has not reached its worker. Dropping it returns the lease without counting an attempt.
 pub(crate) struct Grant {
     pub lease: Lease,
+    /// When the lease began, which a slow commit makes long ago.
+    pub since: Instant,
     pub next: SeqNum,
     pub attempts: u32,
     pub return_to: Option<(Arc<QueueInbox>, QueueKey)>,

@@ -116,7 +116,7 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
     }
     restore(
         &Node::local(dir, "alone"),
-        &["--basin", BASIN, "--stream", "jobs"],
+        &["--stream", QUEUE, "--to", server.url()],
     )
     .await
     .assert_fails("is a queue");

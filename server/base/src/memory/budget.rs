@@ -230,7 +230,12 @@ impl Lease {
         self.try_by(Rule::by_size(bytes.saturating_sub(self.bytes)), bytes)
     }
 
-    /// The same, but only while half of the budget stays free beyond what the client holds. So its share has room for a
+    /// The same out of turn, like [`Account::lease_now`].
+    pub fn try_grow_now(&mut self, bytes: usize) -> bool {
+        self.try_by(Rule::Ahead, bytes)
+    }
+
+    /// Like [`try_grow`](Self::try_grow), but only while half of the budget stays free beyond what the client holds. So its share has room for a
     /// further quarter of the budget.
     pub fn try_grow_spare(&mut self, bytes: usize) -> bool {
         self.try_by(Rule::Spare, bytes)

@@ -241,6 +241,10 @@ impl ChannelState {
         (self.acknowledged.drain(..), &mut self.streams)
     }
 
+    pub(crate) fn streams_mut(&mut self) -> &mut Streamlets {
+        &mut self.streams
+    }
+
     /// What is to be counted.
     pub fn appended(&mut self) -> &mut Appended {
         &mut self.appended

@@ -174,6 +174,7 @@ pub struct Node {
     /// For the owner of the data directory.
     socket: Option<Server>,
     ownership: JoinHandle<Result<(), ExitReason>>,
+    queues_ended: CancellationToken,
     stop: Stops,
     tasks: JoinSet<()>,
     /// `None` without a collector.
@@ -450,6 +451,7 @@ impl Node {
         // Background work.
         node.keep_account(auth, &mut tasks);
         let usage = node.start_upkeep(metered, collector, backup_orders, &mut tasks);
+        let queues_ended = node.dispatch_queues(&mut tasks);
 
         context.lifecycle.set_ready();
         let store = config
@@ -475,6 +477,7 @@ impl Node {
             http,
             socket,
             ownership,
+            queues_ended,
             tasks,
             traces,
         })
@@ -621,6 +624,7 @@ impl Node {
         if self.frontend.in_cluster && role != Role::Frontend && !self.lifecycle.has_left_cluster() {
             tokio::time::sleep(LINGER).await;
         }
+        self.queues_ended.cancelled().await;
         self.usage.finish().await;
         if leaves {
             frontend::leave(&self.meta, self.meta.node(), role).await;

@@ -31,6 +31,7 @@ use millrace_server_service::watches::Publisher;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext};
 
@@ -63,7 +64,7 @@ impl MeteredTasks {
 }
 
 impl Components<'_> {
-    /// Starts every task. Returns the usage reports, which the node finishes when it stops.
+    /// Starts every task but that of queues. Returns the usage reports, which the node finishes when it stops.
     pub fn start_upkeep(
         &self,
         metered: MeteredTasks,
@@ -92,8 +93,18 @@ impl Components<'_> {
         tasks.spawn(async move {
             stop.run_until_cancelled(publisher.run(health)).await;
         });
-        tasks.spawn(Dispatcher::new(self.frontend.clone()).run(self.context.stop.channels.clone()));
         self.report_usage(metered.stored, tasks)
+    }
+
+    /// Returns a token that is canceled when the task has ended. It first gives back the leases that it has not delivered.
+    pub fn dispatch_queues(&self, tasks: &mut JoinSet<()>) -> CancellationToken {
+        let (dispatcher, ended) = (Dispatcher::new(self.frontend.clone()), CancellationToken::new());
+        let (stop, guard) = (self.context.stop.channels.clone(), ended.clone().drop_guard());
+        tasks.spawn(async move {
+            dispatcher.run(stop).await;
+            drop(guard);
+        });
+        ended
     }
 
     /// Sleeps unless this node leads a cluster that has joined others.

@@ -31,9 +31,13 @@ pub(super) async fn receive(access: &Access, response: Response) -> Result<Respo
     };
     let length = parts.headers.get(header::CONTENT_LENGTH);
     let length = length.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
-    let (mut memory, mut chunks, mut trailers) = (access.responses().lease(), Vec::new(), None);
+    // These bytes are on their way, so they cannot wait for a turn.
+    let Ok(mut memory) = access.responses().lease_now(length) else {
+        return Err(lease);
+    };
+    let (mut chunks, mut trailers) = (Vec::new(), None);
     loop {
-        if !memory.try_grow(Held::size_of(&chunks).max(length)) {
+        if !memory.try_grow_now(Held::size_of(&chunks)) {
             return Err(lease);
         }
         match body.frame().await.map(|it| it.map(Frame::into_data)) {

@@ -104,7 +104,7 @@ impl Queue<'_> {
         lease_ms: u64,
         options: ClaimOptions,
     ) -> Result<Option<Job>, ServiceError> {
-        let (mut renewed, lease) = (Instant::now(), grant.lease);
+        let (mut renewed, lease) = (grant.since, grant.lease);
         let Some(stream) = self.frontend.metadata.stream(lease.stream)? else {
             return Ok(None);
         };

@@ -3,7 +3,7 @@
 //! It has one entry in flight and starts at most one per interval, so queues cannot crowd out other changes of the
 //! metadata. Without queues it sleeps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +36,17 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 const STEPS_MAX: usize = 4 * QUEUE_ITEMS_MAX;
 /// How long a stopping node tries to return the leases that it could not deliver.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The leases of older ones only expire.
+const DOUBTS_MAX: usize = 4096;
 
 type Batch = Vec<(QueueKey, Request)>;
+
+/// A claim whose entry may be committed, even much later. Its lease would hold a stream that no worker has.
+struct Doubt {
+    queue: QueueKey,
+    nonce: u64,
+    until_ms: u64,
+}
 
 pub struct Dispatcher {
     frontend: Arc<Frontend>,
@@ -46,6 +55,7 @@ pub struct Dispatcher {
     rotation: Rotation,
     /// Exists while there are lanes.
     feed: Option<ChangeFeed<(StreamId, StreamId)>>,
+    doubts: VecDeque<Doubt>,
     rounds: u64,
     tick_at: Instant,
     sweep_at: Instant,
@@ -58,6 +68,7 @@ impl Dispatcher {
             lanes: BTreeMap::new(),
             rotation: Rotation::default(),
             feed: None,
+            doubts: VecDeque::new(),
             rounds: 0,
             tick_at: Instant::now(),
             sweep_at: Instant::now(),
@@ -81,7 +92,7 @@ impl Dispatcher {
         let mut changed = frontend.meta.queues_changed();
         loop {
             if self.rotation.is_empty() {
-                let is_busy = !self.lanes.is_empty();
+                let is_busy = !(self.lanes.is_empty() && self.doubts.is_empty());
                 tokio::select! {
                     biased;
                     () = frontend.queue_inbox.arrived.notified() => {}
@@ -98,7 +109,7 @@ impl Dispatcher {
             let filled = frontend.meta.state().at_once(|view| self.fill(view, now_ms));
             let pause = match filled {
                 Ok(batch) if batch.is_empty() => CHECK_INTERVAL,
-                Ok(batch) => self.propose(batch, now_ms).await,
+                Ok(batch) => self.propose(batch, now_ms, began).await,
                 Err(error) => {
                     tracing::error!(%error, "failed to read the rows of a queue");
                     RETRY_PAUSE
@@ -155,6 +166,21 @@ impl Dispatcher {
         if now >= self.sweep_at {
             self.sweep(now);
         }
+        self.release_doubtful();
+    }
+
+    fn release_doubtful(&mut self) {
+        for doubt in std::mem::take(&mut self.doubts) {
+            let state = self.frontend.meta.state();
+            let leases = state.at_once(|view| view.leases_until(doubt.queue.1, doubt.until_ms));
+            let mut leases = leases.into_iter().flatten().map(|(lease, _)| lease);
+            if let Some(lease) = leases.find(|it| it.nonce == doubt.nonce) {
+                self.lane(doubt.queue)
+                    .push(Request::own(QueueChange::Release { lease, delay_ms: 0 }));
+            } else if doubt.until_ms > self.frontend.clock.time_for_expiry() {
+                self.doubts.push_back(doubt);
+            }
+        }
     }
 
     fn sweep(&mut self, now: Instant) {
@@ -193,7 +219,7 @@ impl Dispatcher {
     }
 
     /// Answers the requests, and returns the time from this round's start to the next.
-    async fn propose(&mut self, batch: Batch, now_ms: u64) -> Duration {
+    async fn propose(&mut self, batch: Batch, now_ms: u64, began: Instant) -> Duration {
         let items = batch.iter().map(|((_, queue), request)| {
             self.frontend.queue_inbox.proposed[request.change.kind()].inc();
             QueueItem {
@@ -208,42 +234,40 @@ impl Dispatcher {
         let error = match self.frontend.meta.propose(command).await {
             Ok(outcomes) => {
                 for ((key, request), outcome) in batch.into_iter().zip(outcomes) {
-                    self.finish(key, request, Ok(outcome));
+                    self.finish(key, request, Ok(outcome), began);
                 }
                 return ENTRY_INTERVAL;
             }
             Err(error) => error,
         };
         tracing::debug!(%error, "failed to change queues");
-        // A lease that nobody knows of would hold its stream until it expires.
-        let can_look = error.may_have_happened() && self.frontend.metadata.linearize().await.is_ok();
-        for (key, request) in batch {
-            let granted = can_look
-                .then(|| self.find_grant(key.1, &request.change, now_ms))
-                .flatten();
-            self.finish(key, request, granted.ok_or_else(|| change_error(&error)));
+        for (queue, mut request) in batch {
+            if let QueueChange::Claim { nonce, lease_ms } = &mut request.change
+                && error.may_have_happened()
+            {
+                // A waiting claim is proposed again, for another lease.
+                let nonce = std::mem::replace(nonce, self.frontend.env.random_u128() as u64);
+                let until_ms = now_ms + *lease_ms;
+                self.doubts.push_back(Doubt {
+                    queue,
+                    nonce,
+                    until_ms,
+                });
+            }
+            self.finish(queue, request, Err(change_error(&error)), began);
         }
+        self.doubts.drain(..self.doubts.len().saturating_sub(DOUBTS_MAX));
         RETRY_PAUSE
     }
 
-    fn find_grant(&self, queue: StreamId, change: &QueueChange, now_ms: u64) -> Option<QueueOutcome> {
-        let QueueChange::Claim { nonce, lease_ms } = *change else {
-            return None;
-        };
-        let leases = self
-            .frontend
-            .meta
-            .state()
-            .at_once(|view| view.leases_until(queue, now_ms + lease_ms));
-        let (lease, row) = leases.ok()?.into_iter().find(|(lease, _)| lease.nonce == nonce)?;
-        Some(QueueOutcome::Granted {
-            stream: lease.stream,
-            next: row.next,
-            attempts: row.attempts,
-        })
-    }
-
-    fn finish(&mut self, key: QueueKey, request: Request, outcome: Result<QueueOutcome, ServiceError>) {
+    /// Leases count from when the round `began`.
+    fn finish(
+        &mut self,
+        key: QueueKey,
+        request: Request,
+        outcome: Result<QueueOutcome, ServiceError>,
+        began: Instant,
+    ) {
         let answer = match (&request.change, outcome) {
             (QueueChange::Wake { stream, .. }, Ok(QueueOutcome::StreamGone | QueueOutcome::QueueGone)) => {
                 return self.lane(key).forget(*stream);
@@ -254,21 +278,27 @@ impl Dispatcher {
                 return self.lane(key).keep_waiting(request);
             }
             (
-                QueueChange::Claim { nonce, .. },
+                &QueueChange::Claim { nonce, lease_ms },
                 Ok(QueueOutcome::Granted {
                     stream,
                     next,
                     attempts,
                 }),
-            ) => Ok(Answer::Granted(Grant {
-                lease: Lease {
-                    stream,
-                    nonce: *nonce,
-                },
-                next,
-                attempts,
-                return_to: Some((self.frontend.queue_inbox.clone(), key)),
-            })),
+            ) => {
+                let lease = Lease { stream, nonce };
+                if began.elapsed() > Duration::from_millis(lease_ms / 2) {
+                    // It comes before the next claim, which would end the lease and count an attempt.
+                    self.lane(key)
+                        .push(Request::own(QueueChange::Extend { lease, lease_ms }));
+                }
+                Ok(Answer::Granted(Grant {
+                    lease,
+                    since: began,
+                    next,
+                    attempts,
+                    return_to: Some((self.frontend.queue_inbox.clone(), key)),
+                }))
+            }
             (_, outcome) => outcome.map(Answer::Other),
         };
         if let Some(reply) = request.reply {

@@ -14,7 +14,8 @@ pub fn upgrade(upgrade: &pb::DescribeUpgradeResponse) -> (impl Serialize, String
     } else if upgrade.to_do.is_empty() {
         format!(
             "the cluster is at version {version}, and every node supports version {newest}. Nodes can \
-             be rolled back to the previous release until you run `millrace cluster upgrade finalize`\n"
+             be rolled back to the previous release until you run `millrace cluster upgrade finalize`, or until \
+             the time that finalize-after sets has passed\n"
         )
     } else {
         format!("the cluster is at version {version}. Before it can be upgraded to version {newest}:\n")

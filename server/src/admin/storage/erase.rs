@@ -57,7 +57,7 @@ fn summary(erased: &pb::Erased) -> String {
         (Some(target), None) => format!("in {target}:\n  {}", erased.backups.join("\n  ")),
     };
     format!(
-        "erased all records that were deleted, trimmed or expired before {} (objects: {})\n\
+        "erased all records that were deleted, trimmed or expired before {}, from the log and {} segment objects\n\
          backups that began before {} may still hold them; {backups}\n",
         Rfc3339(erased.removed_before_ms),
         erased.objects,

@@ -13,7 +13,9 @@ use futures::FutureExt;
 use futures::future::{join_all, pending};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
-use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_STOP_GRACE, LEASE_MAX, REPORT_PATIENCE};
+use millrace_api::limits::{
+    BATCH_RECORDS_MAX, CLAIM_STOP_GRACE, LEASE_MAX, REPORT_PATIENCE, attempt_timeout,
+};
 use millrace_api::proto::{Header, SequencedRecord};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
@@ -324,22 +326,17 @@ impl Worker {
     ) -> Result<Instant> {
         let mut why = "the server did not answer in time".to_owned();
         let attempts = async {
-            let mut backoff = Backoff::default();
+            let (mut backoff, mut limit) = (Backoff::default(), attempt_timeout(self.lease()));
             loop {
-                let sent = Instant::now();
-                match self
-                    .queue
-                    .api
-                    .request(Method::POST, suffix)
-                    .json(body)
-                    .fetch()
-                    .await
-                {
-                    Ok(_) => return Ok::<_, Error>(sent),
-                    Err(error) => {
+                let (sent, request) = (Instant::now(), self.queue.api.request(Method::POST, suffix));
+                match timeout(limit, request.json(body).fetch()).await {
+                    Ok(Ok(_)) => return Ok::<_, Error>(sent),
+                    Ok(Err(error)) => {
                         why = error.to_string();
                         backoff.after(error, Resend::Idempotent, Duration::MAX).await?;
                     }
+                    // A proxy may pick a healthy node next, or the server may only be slow.
+                    Err(_) => limit += limit / 4,
                 }
             }
         };

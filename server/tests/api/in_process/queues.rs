@@ -1,21 +1,25 @@
 //! Queues over streams whose records or lives end with time.
 
+use std::path::Path;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use millrace_api::config::{RetentionPolicy, StreamConfig};
 use millrace_api::durable::Expiry;
-use millrace_api::json::{AckRequest, Claimed};
+use millrace_api::json::{AckRequest, Claimed, SeekTarget};
 use millrace_metadata::record::watch::Watch;
 use millrace_server_base::error::ServiceError;
+use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::durable::Put;
 use millrace_server_service::queues::ClaimOptions;
 use millrace_server_service::watches::Watches;
+use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use tokio::time::sleep;
 
 use super::durable::{self, access};
 use super::segments::hasty;
-use crate::cell::{Running, env, eventually, internal, stream};
+use crate::cell::{Running, env, eventually, internal, stream, with_faults};
 
 /// A queue of all streams in the basin.
 pub async fn create(node: &Running, name: &str) -> Result<(), ServiceError> {
@@ -88,5 +92,93 @@ async fn a_claim_renews_a_ttl_but_its_lease_does_not() {
             .is_err()
     })
     .await;
+    node.stop().await;
+}
+
+/// A node with one record in the queue `q`.
+async fn with_job(dir: &Path, faults: &Faults, change: fn(&mut Settings)) -> Running {
+    let node = Running::start_in(dir, with_faults(faults), change).await;
+    create(&node, "q").await.unwrap();
+    node.create(&stream("s")).await.unwrap();
+    node.append(&stream("s"), &[b"a"]).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    node
+}
+
+async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed> {
+    let options = ClaimOptions {
+        wait: Some(Duration::from_secs(wait)),
+        lease_secs: Some(lease_secs),
+        count: None,
+        rendering: Rendering::Json,
+    };
+    let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
+    job.ok().flatten().map(|it| it.claimed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
+    for (delay, lease_secs) in [(4, 3), (25, 3600)] {
+        let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+        let node = with_job(dir.path(), &faults, |it| it.metadata = Some(MetadataMode::Store)).await;
+        let (least, most) = (Duration::from_secs(delay), Duration::from_secs(delay));
+        faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
+        let heal = async {
+            sleep(Duration::from_secs(1)).await;
+            faults.heal();
+        };
+        let (job, ()) = tokio::join!(try_claim(&node, 55, lease_secs), heal);
+        assert!(try_claim(&node, 0, 1).await.is_none());
+        ack(&node, job.expect("a job")).await;
+        node.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovered_records_are_delivered_although_no_flush_succeeds() {
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    faults.add(Rule::new(Fault::FailBefore).op(Op::Upload));
+    let node = with_job(dir.path(), &faults, |_| {}).await;
+    let job = claim(&node).await;
+    node.append(&stream("s"), &[b"b"]).await.unwrap();
+    node.stop().await;
+    let node = Running::start_in(dir.path(), with_faults(&faults), |_| {}).await;
+    ack(&node, job).await;
+    assert_eq!(claim(&node).await.next, 2);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_waits_until_it_has_given_back_an_undelivered_lease() {
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let uncached = |it: &mut Settings| {
+        hasty(it);
+        (it.cache_bytes, it.recent_bytes) = (Some(ByteSize(0)), Some(ByteSize(0)));
+    };
+    let node = with_job(dir.path(), &faults, uncached).await;
+    let (least, most) = (Duration::from_secs(60), Duration::from_secs(60));
+    faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Get));
+    let reading = tokio::time::timeout(Duration::from_secs(1), claim(&node));
+    // It keeps the dispatcher in the pause after an entry.
+    let other = async {
+        sleep(Duration::from_millis(999)).await;
+        access(&node)
+            .await
+            .seek(
+                &node.basin,
+                &stream("q"),
+                vec![SeekTarget {
+                    stream: stream("s"),
+                    next: None,
+                }],
+            )
+            .await
+            .unwrap();
+    };
+    assert!(tokio::join!(reading, other).0.is_err());
+    faults.heal();
+    node.stop().await;
+    let node = Running::start_in(dir.path(), with_faults(&faults), uncached).await;
+    assert_eq!(claim(&node).await.attempt, 1);
     node.stop().await;
 }

@@ -76,7 +76,8 @@ pub fn number(headers: &HeaderMap, name: &HeaderName) -> Result<Option<u64>, Fai
     match text.parse() {
         Ok(number @ ..=NUMBER_MAX) if text == "0" || !text.starts_with(['0', '+']) => Ok(Some(number)),
         _ => Err(Failure::bad_header(format!(
-            "{name} must be a whole number below 2^53, without a sign or leading zeros"
+            "{name} must be a whole number{} below 2^53, without a sign or leading zeros",
+            if name == TTL { " of seconds" } else { "" }
         ))),
     }
 }
