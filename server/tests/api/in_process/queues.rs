@@ -1,6 +1,7 @@
 //! Queues over streams whose records or lives end with time.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -8,18 +9,20 @@ use millrace_api::config::{RetentionPolicy, StreamConfig};
 use millrace_api::durable::Expiry;
 use millrace_api::json::{AckRequest, Claimed, SeekTarget};
 use millrace_metadata::record::watch::Watch;
+use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::durable::Put;
 use millrace_server_service::queues::ClaimOptions;
 use millrace_server_service::watches::Watches;
+use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use tokio::time::sleep;
 
 use super::durable::{self, access};
 use super::segments::hasty;
-use crate::cell::{Running, env, eventually, internal, stream, with_faults};
+use crate::cell::{Running, env, eventually, internal, stream, with_faults, with_store};
 
 /// A queue of all streams in the basin.
 pub async fn create(node: &Running, name: &str) -> Result<(), ServiceError> {
@@ -96,8 +99,8 @@ async fn a_claim_renews_a_ttl_but_its_lease_does_not() {
 }
 
 /// A node with one record in the queue `q`.
-async fn with_job(dir: &Path, faults: &Faults, change: fn(&mut Settings)) -> Running {
-    let node = Running::start_in(dir, with_faults(faults), change).await;
+async fn with_job(dir: &Path, env: Env, change: fn(&mut Settings)) -> Running {
+    let node = Running::start_in(dir, env, change).await;
     create(&node, "q").await.unwrap();
     node.create(&stream("s")).await.unwrap();
     node.append(&stream("s"), &[b"a"]).await.unwrap();
@@ -120,7 +123,15 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
 async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
     for (delay, lease_secs) in [(4, 3), (25, 3600)] {
         let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
-        let node = with_job(dir.path(), &faults, |it| it.metadata = Some(MetadataMode::Store)).await;
+        let node = with_job(
+            dir.path(),
+            with_store(Arc::new(MemoryStore::new()), &faults),
+            |it| {
+                it.metadata = Some(MetadataMode::Store);
+                it.store = Some("s3://slow?endpoint=http://127.0.0.1:9".into());
+            },
+        )
+        .await;
         let (least, most) = (Duration::from_secs(delay), Duration::from_secs(delay));
         faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
         let heal = async {
@@ -138,7 +149,7 @@ async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
 async fn recovered_records_are_delivered_although_no_flush_succeeds() {
     let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
     faults.add(Rule::new(Fault::FailBefore).op(Op::Upload));
-    let node = with_job(dir.path(), &faults, |_| {}).await;
+    let node = with_job(dir.path(), with_faults(&faults), |_| {}).await;
     let job = claim(&node).await;
     node.append(&stream("s"), &[b"b"]).await.unwrap();
     node.stop().await;
@@ -155,7 +166,7 @@ async fn a_stop_waits_until_it_has_given_back_an_undelivered_lease() {
         hasty(it);
         (it.cache_bytes, it.recent_bytes) = (Some(ByteSize(0)), Some(ByteSize(0)));
     };
-    let node = with_job(dir.path(), &faults, uncached).await;
+    let node = with_job(dir.path(), with_faults(&faults), uncached).await;
     let (least, most) = (Duration::from_secs(60), Duration::from_secs(60));
     faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Get));
     let reading = tokio::time::timeout(Duration::from_secs(1), claim(&node));
