@@ -27,7 +27,7 @@ class SocketActivationTest(unittest.TestCase):
         self.supervisor.settimeout(60)
 
     def start(self, passed=None, name="", has_store=True, flags=()):
-        command = [os.environ["MILLRACE_BIN"], "server", f"--data-dir={self.work}/data", "--log=warn", *flags]
+        command = [os.environ["MILLRACE_BIN"], "server", f"--data-dir={self.work}/data", *flags]
         command.append(f"--http-addr=127.0.0.1:{self.port}")
         env = {"NOTIFY_SOCKET": str(self.work / "notify"), "FDSTORE": str(int(has_store)), "LISTEN_FDNAMES": name}
         if passed:
@@ -84,9 +84,10 @@ class SocketActivationTest(unittest.TestCase):
     def test_a_node_of_a_cluster_stores_nothing(self):
         address = f"127.0.0.1:{free_port()}"
         cluster = ["--node-id=1", f"--cluster-addr={address}", f"--peers=1={address}", "--cluster-plain"]
-        self.start(flags=[*cluster, f"--store=file://{self.work}/store"])
-        while b"READY=1" not in (message := self.supervisor.recv(1024)):
-            self.assertNotIn(b"FDSTORE", message)
+        node = self.start(flags=[*cluster, f"--store=file://{self.work}/store"])
+        self.assertTrue(any(b" serving " in line for line in node.stderr))
+        self.supervisor.setblocking(False)
+        self.assertRaises(BlockingIOError, self.supervisor.recv, 1024)
 
     def test_a_socket_unit_keeps_its_port_and_must_match_the_address(self):
         port = self.enterContext(socket.create_server(("127.0.0.1", self.port)))
