@@ -40,6 +40,8 @@ const NAMES: [&str; 2] = ["queue-woken", "queue-flushed"];
 const PREFIX: &str = "queued/";
 /// Its handler always fails.
 const POISON: &str = "queued/poison";
+/// The last check uses it, and keeps no history.
+const LAST: &str = "queued/last";
 const MAX_ATTEMPTS: u32 = 3;
 /// From the last flush until everything is handled.
 const WITHIN: Duration = Duration::from_secs(45);
@@ -200,6 +202,9 @@ impl Queues {
         for (name, history) in NAMES.into_iter().zip(&self.histories) {
             let (queue, mut due) = (basin.queue(name)?, BTreeSet::new());
             for stream in queue.list(None, "").await?.streams {
+                if stream.tail == 0 && awaits_first_append(meta, &stream.name)? {
+                    continue;
+                }
                 let key = (stream.name.clone(), stream.tag);
                 let new = basin
                     .stream(&key.0)?
@@ -207,7 +212,8 @@ impl Queues {
                     .await?;
                 for seq_num in records(basin, &key.0).await?.iter().map(|it| it.seq_num) {
                     let sent = history.borrow().sent(&key, seq_num);
-                    if seq_num == new.start.seq_num || sent.is_none_or(|sent| sent > ended) {
+                    let is_open = key.0 != LAST && sent.is_none_or(|sent| sent > ended);
+                    if seq_num == new.start.seq_num || is_open {
                         due.insert((key.0.clone(), seq_num));
                     }
                 }
@@ -251,6 +257,14 @@ fn other_rows(view: &View<'_>) -> anyhow::Result<Option<usize>> {
     Ok(Some(count))
 }
 
+/// Whether the stream was created with content. It takes no other append until that has arrived.
+fn awaits_first_append(meta: &Meta, name: &str) -> anyhow::Result<bool> {
+    let state = meta.state();
+    let basin = state.basin(&BasinName::new(BASIN)?)?.context("no basin")?;
+    let stream = state.stream(basin.id, &StreamName::new(name)?)?;
+    Ok(stream.is_some_and(|it| it.has_first_append()))
+}
+
 /// The stream's records, without commands.
 async fn records(basin: &Basin, name: &str) -> Result<Vec<SequencedRecord>, Error> {
     let (stream, mut records) = (basin.stream(name)?, Vec::<SequencedRecord>::new());
@@ -266,7 +280,7 @@ async fn records(basin: &Basin, name: &str) -> Result<Vec<SequencedRecord>, Erro
 
 /// Whether an append during a lease is delivered at once, and not only after the next flush.
 async fn is_woken(basin: &Basin) -> Result<bool, Error> {
-    let (queue, stream) = (basin.queue(NAMES[0])?, basin.stream(format!("{PREFIX}last"))?);
+    let (queue, stream) = (basin.queue(NAMES[0])?, basin.stream(LAST)?);
     stream
         .create_if_missing(millrace_client::StreamConfig::default())
         .await?;
