@@ -23,6 +23,8 @@ struct Stream {
     sent: BTreeMap<u64, Duration>,
     /// The positions of successful acknowledgements, and when they returned.
     committed: Vec<(u64, Duration)>,
+    /// The ends of the removed records that jobs have reported, and when their acknowledgements were sent.
+    skipped: Vec<(u64, Duration)>,
 }
 
 struct Delivery {
@@ -67,7 +69,10 @@ impl History {
     }
 
     pub fn acking(&mut self, job: &Job, next: u64, now: Duration) {
-        let sent = &mut self.streams.entry(key(job)).or_default().sent;
+        let Stream { sent, skipped, .. } = self.streams.entry(key(job)).or_default();
+        if job.skipped > 0 {
+            skipped.push((job.records.first().map_or(next, |it| it.seq_num), now));
+        }
         for record in job.records.iter().filter(|it| it.seq_num < next) {
             sent.entry(record.seq_num).or_insert(now);
         }
@@ -90,6 +95,12 @@ impl History {
     /// When the record's acknowledgement was first sent.
     pub fn sent(&self, key: &Key, seq_num: u64) -> Option<Duration> {
         self.streams.get(key)?.sent.get(&seq_num).copied()
+    }
+
+    /// Whether a worker had acknowledged by then that the record was removed.
+    pub fn was_skipped(&self, key: &Key, seq_num: u64, by: Duration) -> bool {
+        let mut skipped = self.streams.get(key).into_iter().flat_map(|it| &it.skipped);
+        skipped.any(|(end, sent)| seq_num < *end && *sent <= by)
     }
 
     /// Fails if a delivery began behind one of these records before its acknowledgement was sent.

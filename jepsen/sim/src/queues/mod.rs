@@ -212,7 +212,9 @@ impl Queues {
                     .await?;
                 for seq_num in records(basin, &key.0).await?.iter().map(|it| it.seq_num) {
                     let sent = history.borrow().sent(&key, seq_num);
-                    let is_open = key.0 != LAST && sent.is_none_or(|sent| sent > ended);
+                    // The backup may lack a trim that came while it ran.
+                    let was_skipped = history.borrow().was_skipped(&key, seq_num, ended);
+                    let is_open = key.0 != LAST && !was_skipped && sent.is_none_or(|sent| sent > ended);
                     if seq_num == new.start.seq_num || is_open {
                         due.insert((key.0.clone(), seq_num));
                     }
