@@ -141,14 +141,17 @@ impl Queues {
                 world.findings.add(format!("queues: {}: {wrong}", queue.name()));
             }
         };
-        let (options, asked) = (ClaimOptions::default().lease(LEASE).wait(LEASE), trace::now());
+        let behavior = rng.random_range(0..if self.is_ending.get() { 1 } else { 24 });
+        // A node checks a short lease again during a slow read, which would hide a read of the wrong stream.
+        let lease = if behavior < 8 { LEASE } else { 4 * LEASE };
+        let (options, asked) = (ClaimOptions::default().lease(lease).wait(LEASE), trace::now());
         let Some(job) = queue.claim(options.count(rng.random_range(1..8))).await? else {
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         };
         report(history.borrow_mut().delivered(&job, asked, trace::now()));
         let mut next = job.next;
-        match rng.random_range(0..if self.is_ending.get() { 1 } else { 24 }) {
+        match behavior {
             _ if job.stream == POISON => return queue.fail(&job.lease, "always").await,
             1 => return queue.fail(&job.lease, "once").await,
             // It crashes.
