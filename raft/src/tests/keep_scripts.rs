@@ -100,7 +100,8 @@ fn cluster(side: u128) -> Cluster {
     }
 }
 
-fn joined(side: u128) -> Script {
+/// An account of two clusters, as the home (0) or the member (1) has it.
+pub fn account_at(side: u128) -> Box<Account> {
     let roster = Roster {
         serial: 1,
         home: cluster(0).location,
@@ -117,7 +118,7 @@ fn joined(side: u128) -> Script {
         retired: vec![ClusterSecret(9).hash()],
         changes_kept: Some(8),
     };
-    let account = Box::new(Account {
+    Box::new(Account {
         location: cluster(side).location,
         secret: ClusterSecret(side),
         standing: Standing::Joined,
@@ -129,7 +130,11 @@ fn joined(side: u128) -> Script {
         },
         synced_at_ms: 1,
         names_freed: 1,
-    });
+    })
+}
+
+fn joined(side: u128) -> Script {
+    let account = account_at(side);
     let mut script = Script::new();
     script.run(SetVersion { version: VERSION_MAX });
     script.run(SetAccount {

@@ -8,7 +8,9 @@ use millrace_api::config::{BasinConfig, BasinReconfiguration, Cipher, Patch};
 use millrace_api::id::{BasinId, NodeId};
 use millrace_api::name::ClassName;
 use millrace_metadata::codec::Proto;
-use millrace_metadata::command::{Command, CreateStream, Probe, PurgeBasin, ReconfigureBasin, SetVersion};
+use millrace_metadata::command::{
+    Command, CreateStream, Probe, PurgeBasin, ReconfigureBasin, SetAccount, SetVersion,
+};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::refused::Refused;
 use millrace_metadata::state::keys::Family;
@@ -20,6 +22,7 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use prost::Message;
 
+use super::keep_scripts::account_at;
 use super::replicas::entries;
 use crate::codec::forward::{decode_answers, encode_propose};
 use crate::error::MetaError;
@@ -108,6 +111,33 @@ fn a_directory_and_its_snapshots_shut_out_releases_that_do_not_know_their_versio
     files(&temp.path().join("new"), &mut then);
     assert!(left == then, "nothing has changed");
     start("new", 2);
+}
+
+#[test]
+fn a_refused_version_does_not_shut_out_the_earlier_release() {
+    let (temp, earlier) = (tempfile::tempdir().unwrap(), Version(VERSION_MAX.0 - 1));
+    let open = |knows| {
+        let owner = Owner {
+            knows,
+            ..Owner::from(NodeId(1))
+        };
+        MetaDir::open(&temp.path().join("home"), owner).unwrap()
+    };
+    let mut account = account_at(0);
+    account.roster.clusters[1].version = earlier;
+    let join = SetAccount {
+        expected: None,
+        account,
+    };
+    let log = entries(&[set(earlier.0).into(), join.into(), set(VERSION_MAX.0).into()]);
+    let machine = Machine::open(open(VERSION_MAX), Blocking::Inline, None).unwrap();
+    let outcomes = machine.apply_batch(&log).unwrap();
+    assert!(
+        matches!(outcomes[2], Some(Err(Refused::Invalid(_)))),
+        "{outcomes:?}"
+    );
+    drop(machine);
+    open(earlier);
 }
 
 /// Finds fields that commands got later, where nobody has said so.

@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { syncBuiltinESMExports } from "node:module";
 import { describe, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { work } from "./worker.mts";
 
 const { MILLRACE_URL: url, MILLRACE_TOKEN: token } = process.env;
@@ -27,6 +28,39 @@ async function workOn(handle) {
     work({ url, token, basin, name: "a/jobs", leaseSecs: 6 }, (job, lost) => handle({ job, lost, call, stop }));
   });
 }
+
+// It replaces the timers and `fetch`, so it runs before the other workers, which never end.
+test("a hung extension is retried, and the lease is lost only when it ends", async (t) => {
+  t.mock.timers.enable({ apis: ["Date", "setTimeout"] });
+  syncBuiltinESMExports();
+  t.after(() => {
+    t.mock.timers.reset();
+    syncBuiltinESMExports();
+  });
+  t.mock.method(AbortSignal, "timeout", (ms) => {
+    const timeout = new AbortController();
+    setTimeout(() => timeout.abort(), ms);
+    return timeout.signal;
+  });
+  const sent = [];
+  // Only the claim and the second extension are answered.
+  t.mock.method(globalThis, "fetch", async (url, { signal }) => {
+    if (url.endsWith("/claim") || sent.push(Date.now()) === 2) return { status: 200, text: async () => "{}" };
+    await once(signal, "abort");
+    throw signal.reason;
+  });
+  let lost;
+  work({ url: "http://127.0.0.1:9", basin: "basin", name: "jobs", leaseSecs: 30 }, (_, signal) => {
+    lost = signal;
+    return new Promise(() => {});
+  });
+  while (!lost?.aborted && Date.now() < 60_000) {
+    t.mock.timers.tick(100);
+    await nextTurn();
+  }
+  // The extended lease counts from the first attempt.
+  assert.ok(Math.abs(Date.now() - (sent[0] + 30_000)) <= 500, `lost at ${Date.now()}, after requests at ${sent}`);
+});
 
 describe("a queue's worker", { concurrency: true, timeout: 60_000 }, () => {
   test("retries a failure, and keeps the lease of a long handler", async () => {

@@ -1,11 +1,14 @@
 """The Python worker of examples/queue. `make clients` starts the node. queue.test.js has the same cases."""
 
 import asyncio
+import io
 import os
 import sys
 import time
+import unittest
 from pathlib import Path
 from threading import Event
+from unittest.mock import patch
 
 from test_recipes import HANG_SECONDS, RecipeCase, append
 from test_watch import http_client
@@ -65,3 +68,36 @@ class WorkerTest(RecipeCase):
 
         await self.work(handle)
         self.assertTrue(lost.is_set())
+
+
+class HungServerTest(unittest.TestCase):
+    def test_a_hung_extension_is_retried_and_the_lease_is_lost_only_when_it_ends(self) -> None:
+        """In virtual time. Only the second request is answered."""
+        now, sent = 0.0, []
+
+        def sleep(seconds):
+            nonlocal now
+            now += seconds
+
+        class VirtualEvent(Event):
+            def wait(self, timeout):
+                sleep(max(timeout, 0))
+                return self.is_set()
+
+        def urlopen(request, timeout):
+            sent.append(now)
+            if len(sent) == 2:
+                return io.BytesIO()
+            sleep(timeout)
+            raise TimeoutError
+
+        def handle(job):
+            self.assertTrue(Event.wait(job["lost"], HANG_SECONDS))
+            raise Stop
+
+        with patch.multiple("worker", Event=VirtualEvent, urlopen=urlopen), patch("worker.time") as clock:
+            clock.monotonic, clock.sleep = lambda: now, sleep
+            with self.assertLogs("worker"), self.assertRaises(Stop):
+                Queue("http://127.0.0.1:9", "basin", "jobs", lease_secs=30).run({"stream": "s", "lease": "l"}, handle)
+        # The extended lease counts from the first attempt.
+        self.assertAlmostEqual(now, sent[0] + 30, delta=0.5)

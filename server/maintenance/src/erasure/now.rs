@@ -453,7 +453,7 @@ fn store_name(zone: u32) -> String {
 mod tests {
     use millrace_api::durable::Expiry;
     use millrace_metadata::command::{AbandonImport, ExpireStream, RenewStream};
-    use millrace_server_base::clock::CellClock;
+    use millrace_server_base::clock::{CellClock, MedianClock};
     use millrace_server_base::env::Env;
     use millrace_server_base::shared_settings::SharedSettings;
     use millrace_server_channel::flusher::Flusher;
@@ -469,7 +469,14 @@ mod tests {
     async fn an_unfinished_fork_is_waited_for_unless_it_is_running_and_has_its_source() {
         let fixture = Fixture::new().await;
         fixture.index().await;
-        let (meta, clock) = (&fixture.cell.meta, CellClock::alone(Env::system().ambient));
+        let (meta, clock) = (&fixture.cell.meta, CellClock::among_others(Env::system().ambient));
+        let set_time = |ms| {
+            clock.hear(MedianClock {
+                earlier_ms: ms,
+                later_ms: ms,
+            });
+        };
+        set_time(0);
         let (stores, wals) = (compactor(&fixture, 1), Wals::without_metadata(None));
         let (out, mut progress) = mpsc::channel(1);
         let erase = EraseNow {
@@ -487,7 +494,7 @@ mod tests {
                 tasks: TaskRunner::new(Env::system(), Default::default()),
                 rewritten: Default::default(),
             },
-            ttls: Ttls::new(meta.clone(), clock).0,
+            ttls: Ttls::new(meta.clone(), clock.clone()).0,
             out,
         };
         let mut keeps_waiting = async || {
@@ -506,7 +513,27 @@ mod tests {
             .create_durable(fork.0, "fork", expiry, Some("source"))
             .await;
         assert!(keeps_waiting().await, "its request may have crashed");
+
+        // It expires later than the patience ends, and nothing deletes it here.
+        let record = meta.state().stream_by_id(fork).unwrap().unwrap();
+        assert!(record.deadline_ms > Some(PATIENCE.as_millis() as u64));
+        tokio::time::pause();
+        let ticking = async {
+            for secs in 0..120 {
+                set_time(secs * 1000);
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        let error = tokio::select! {
+            ended = erase.forks(1) => ended.unwrap_err(),
+            () = ticking => panic!("it never gives up"),
+        };
+        let waited_ms = record.deadline_ms.unwrap() + PATIENCE.as_millis() as u64 / 2;
+        assert!(clock.later_ms() > waited_ms, "{error}");
+        tokio::time::resume();
+
         let now_ms = 10_000_000;
+        set_time(now_ms);
         meta.propose(RenewStream { stream: fork, now_ms }).await.unwrap();
         assert!(!keeps_waiting().await, "it is running");
         meta.propose(ExpireStream {

@@ -381,3 +381,52 @@ fn lines(job: &Claimed, batch: ReadBatch) -> Result<String> {
     }
     Ok(lines)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+    use clap::FromArgMatches;
+    use hyper::server::conn::http2;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use millrace_api::limits::LEASE_DEFAULT;
+    use millrace_server_base::env::listen_tcp;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_extension_that_hangs_is_sent_again_within_the_lease() {
+        static HAS_HUNG: AtomicBool = AtomicBool::new(false);
+        let server = service_fn(|request: hyper::Request<_>| async move {
+            if request.uri().path().ends_with("/extend") && !HAS_HUNG.swap(true, SeqCst) {
+                // A clock that stayed paused would not wait for the sockets.
+                tokio::time::pause();
+                tokio::time::advance(LEASE_DEFAULT / 3).await;
+                tokio::time::resume();
+                pending::<()>().await;
+            }
+            Ok::<_, Infallible>(hyper::Response::new(String::new()))
+        });
+        let listener = listen_tcp(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = format!("--url=http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((io, _)) = listener.accept().await {
+                let builder = http2::Builder::new(TokioExecutor::new());
+                tokio::spawn(builder.serve_connection(TokioIo::new(io), server));
+            }
+        });
+        let command = WorkArgs::augment_args(clap::Command::new("work"));
+        let matches = command.get_matches_from(["work", "some-basin/jobs", &url, "--", "true"]);
+        let args = WorkArgs::from_arg_matches(&matches).unwrap();
+        let worker = Worker {
+            queue: args.connection.stream(&args.queue).await.unwrap(),
+            args,
+            claims: Semaphore::new(CLAIMS_MAX),
+            stop: CancellationToken::new(),
+        };
+        worker.post("/extend", &(), sleep(LEASE_DEFAULT)).await.unwrap();
+        assert!(HAS_HUNG.load(SeqCst));
+    }
+}

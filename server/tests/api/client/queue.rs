@@ -2,22 +2,30 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures::StreamExt;
 use millrace_client::*;
 use millrace_testkit::wait::eventually;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::sync::CancellationToken;
 
 use super::{client, stream_of};
+use crate::cell::{Running, env};
 use crate::node::TestNode;
 use crate::sdk::fixture::soon;
 
 /// Each name gets a stream with one record.
 async fn queue_of(node: &TestNode, names: &[&str]) -> (Basin, Queue) {
-    let client = client(node);
-    let basin = client.basin(stream_of(&client).await.basin()).unwrap();
+    queue_through(&client(node), names).await
+}
+
+async fn queue_through(client: &Client, names: &[&str]) -> (Basin, Queue) {
+    let basin = client.basin(stream_of(client).await.basin()).unwrap();
     let (queue, config) = (
         basin.queue("jobs").unwrap(),
         QueueConfig::new("x").max_attempts(1),
@@ -87,6 +95,46 @@ async fn a_lease_is_extended_until_it_is_lost_and_a_deleted_queue_ends_the_loop(
     };
     let (ended, ()) = tokio::join!(working, steering);
     assert_eq!(ended.unwrap_err().code(), Some("stream_not_found"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extension_that_hangs_is_sent_to_another_endpoint_within_the_lease() {
+    const LEASE: Duration = Duration::from_secs(9);
+    static HANGS_NEXT: AtomicBool = AtomicBool::new(false);
+    let node = Running::in_memory(env(), |_| {}).await;
+    let (network, addr) = (env().network, node.http);
+    let connect = move |_| {
+        let network = Arc::clone(&network);
+        async move {
+            let (read, write) = tokio::io::split(network.connect(&addr.to_string()).await?);
+            let answers = ReaderStream::new(read).then(|bytes| async move {
+                if HANGS_NEXT.swap(false, SeqCst) {
+                    pending::<()>().await;
+                }
+                bytes
+            });
+            Ok(tokio::io::join(StreamReader::new(Box::pin(answers)), write))
+        }
+    };
+    let builder = Client::builder().endpoints(["http://127.0.0.1:1", "http://127.0.0.1:2"]);
+    let (_, queue) = queue_through(&builder.connector(connect).seed(1).build().unwrap(), &["x"]).await;
+    let (stop, has_finished) = (CancellationToken::new(), Cell::new(false));
+    let working = queue.work_until(
+        stop.cancelled(),
+        WorkOptions::default().lease(LEASE),
+        async |_| {
+            stop.cancel();
+            // Just before the first extension.
+            sleep(LEASE / 4).await;
+            HANGS_NEXT.store(true, SeqCst);
+            sleep(LEASE).await;
+            has_finished.set(true);
+            Ok::<_, Error>(())
+        },
+    );
+    working.await.unwrap();
+    assert!(has_finished.get() && !HANGS_NEXT.load(SeqCst));
+    node.stop().await;
 }
 
 #[tokio::test]

@@ -132,15 +132,16 @@ async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
             },
         )
         .await;
-        let (least, most) = (Duration::from_secs(delay), Duration::from_secs(delay));
-        faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
-        let heal = async {
-            sleep(Duration::from_secs(1)).await;
-            faults.heal();
+        // It holds up the retries of the write too.
+        let gate = faults.stall(Rule::default().op(Op::Create), false);
+        let open = async {
+            sleep(Duration::from_secs(delay)).await;
+            gate.open();
         };
-        let (job, ()) = tokio::join!(try_claim(&node, 55, lease_secs), heal);
-        assert!(try_claim(&node, 0, 1).await.is_none());
-        ack(&node, job.expect("a job")).await;
+        // The claim that is left waiting would end a lease that has expired.
+        let claim = || try_claim(&node, delay + 2, lease_secs);
+        let (first, second, ()) = tokio::join!(claim(), claim(), open);
+        ack(&node, first.xor(second).expect("one job")).await;
         node.stop().await;
     }
 }

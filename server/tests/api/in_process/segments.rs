@@ -12,9 +12,9 @@ use millrace_api::name::StreamName;
 use millrace_api::read::ReadStart;
 use millrace_server_node::config::Settings;
 use millrace_server_service::operations::types::{ListRequest, ReadEvent};
-use millrace_wal::FrameKind;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use millrace_wal::format::decode_chunk;
+use millrace_wal::{FrameKind, StoreError};
 use tokio::time::sleep;
 
 use crate::cell::{Running, decode, eventually, stream, with_faults};
@@ -280,6 +280,28 @@ async fn a_merge_that_fails_is_retried_with_backoff() {
     faults.heal();
     sleep(Duration::from_secs(180)).await;
     assert_eq!(objects(dir.path(), 'm').len(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn compaction_pauses_while_the_store_has_no_room_for_a_claim() {
+    let (dir, faults, name) = (tempfile::tempdir().unwrap(), Faults::new(0), stream("s"));
+    let node = Running::start_in(dir.path(), with_faults(&faults), hasty).await;
+    node.create(&name).await.unwrap();
+    let full = Fault::Refuse(StoreError::Full("no room".into()));
+    faults.add(
+        Rule::new(full)
+            .op(Op::Create)
+            .key(|key| key.starts_with("claims/")),
+    );
+    for count in 1..=8 {
+        node.append(&name, &[b"x"]).await.unwrap();
+        eventually("it is flushed", async || node.flushed_records(&name) == count).await;
+    }
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(objects(dir.path(), 'm').len(), 0);
+    faults.heal();
+    eventually("it resumes", async || !objects(dir.path(), 'm').is_empty()).await;
     node.stop().await;
 }
 

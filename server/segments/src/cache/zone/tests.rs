@@ -327,7 +327,7 @@ async fn a_bad_range_from_a_page_that_was_not_kept_is_reloaded_from_the_store() 
     // The fourth miss fetches the page. No later one does.
     for len in 10..15 {
         let seen = read(len).await;
-        assert_eq!(seen == [0xff; 10][..], len == 10);
+        assert_eq!(seen.iter().all(|byte| *byte == 0xff), len == 10, "{len}");
         cache.kept.forget(key, |_| true).await;
         // After a second bad copy, pages would bypass the other nodes too.
         if len == 10 {
