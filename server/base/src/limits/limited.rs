@@ -134,16 +134,29 @@ impl Limited {
         self.retry(patience, recheck, || self.charge(batch)).await
     }
 
-    /// Counts other changes as so many appended batches, or refuses them. What exceeds one second of the tightest rate
-    /// counts only against the calling token, so that one request cannot stop a basin's appends for minutes.
-    pub fn take_batches(&self, count: usize) -> Result<(), ServiceError> {
+    /// Counts another change as an appended batch, or refuses it.
+    pub fn take_batch(&self) -> Result<(), ServiceError> {
+        self.ask_and_take(&[0, 1, 0])
+            .map_err(|exceeded| self.too_much(exceeded))
+    }
+
+    /// The same for a seek of so many streams. What exceeds one second of the tightest rate delays only later
+    /// [seeks](Named::seeks).
+    pub fn take_seeks(&self, count: usize) -> Result<(), ServiceError> {
         let rates = self.names().filter_map(|it| it.meter.limit().append_batches);
-        let shared = rates.fold(count as u64, |least, rate| least.min(rate.max(1)));
-        self.ask_and_take(&[0, shared, 0])
-            .map_err(|exceeded| self.too_much(exceeded))?;
-        if shared < count as u64 {
-            self.charge_failure(&[0, count as u64 - shared, 0]);
+        let at_once = [
+            0,
+            rates.fold(count as u64, |least, rate| least.min(rate.max(1))),
+            0,
+        ];
+        let (all, now) = ([0, count as u64, 0], Instant::now());
+        let _charging = self.0.limits.charging.lock();
+        let exceeded = self.names().filter_map(|it| it.seeks.ask(&all, now).err());
+        if let Some(exceeded) = exceeded.chain(self.ask(&at_once).err()).max_by_key(|it| it.after) {
+            return Err(self.too_much(exceeded));
         }
+        self.names().for_each(|it| it.seeks.take(&all, now));
+        self.take(&at_once);
         Ok(())
     }
 

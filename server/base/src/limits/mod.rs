@@ -408,7 +408,11 @@ impl Shared {
 
     fn forget_idle(&self) {
         let now = Instant::now();
-        let is_idle = |named: &Named| named.meter.is_idle(now) && named.failures.is_idle(now);
+        let is_idle = |named: &Named| {
+            [&named.meter, &named.failures, &named.seeks]
+                .iter()
+                .all(|it| it.is_idle(now))
+        };
         let in_use = |named: &Arc<Named>| Arc::strong_count(named) > 1 || !is_idle(named);
         self.names.lock().retain(|_, named| in_use(named));
     }

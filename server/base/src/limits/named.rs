@@ -99,6 +99,9 @@ pub(super) struct Named {
     /// The failed appends of this very token on this node, under the tightest rates of it and its issuers. No other name
     /// pays for them, or a writer that was fenced out could use up the rate of its successor, and a tenant its issuer's.
     pub failures: Meter,
+    /// The streams of this name's seeks on this node, under its `append-batches`. One seek can be worth minutes of that
+    /// rate, which must not stop the appends.
+    pub seeks: Meter,
     pub sessions: AtomicU64,
     pub stored: Mutex<Option<ReadOff>>,
     pub claims: Mutex<Claims>,
@@ -115,6 +118,7 @@ impl Named {
             number: name.number(),
             meter: Meter::new(name.kind(), Limit::default(), Instant::now()),
             failures: Meter::new(name.kind(), Limit::default(), Instant::now()),
+            seeks: Meter::new(name.kind(), Limit::default(), Instant::now()),
             name,
             sessions: AtomicU64::new(0),
             stored: Mutex::default(),
@@ -131,6 +135,10 @@ impl Named {
     pub fn follow(&self, rules: &Rules) {
         let limit = self.name.limit(rules);
         self.meter.change(limit);
+        self.seeks.change(Limit {
+            append_batches: limit.append_batches,
+            ..Limit::default()
+        });
         // The next failure sets the new rates.
         self.failures.change(Limit::default());
         self.is_limited.store(limit != Limit::default(), Relaxed);

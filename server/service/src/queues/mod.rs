@@ -107,7 +107,7 @@ impl<'a> Queue<'a> {
         let until_ms = self.leased_row(lease).await?.state.timer_ms();
         // Appends that use up the rate must not cost a worker its lease.
         let is_due = until_ms < Some(self.frontend.clock.time_for_expiry() + lease_ms * 3 / 4);
-        let _exempt = match self.take_batches(1) {
+        let _exempt = match self.take_batch() {
             Err(limited) if is_due => Some(self.frontend.queue_inbox.exempt_extension(lease).ok_or(limited)?),
             taken => taken.map(|()| None)?,
         };
@@ -162,9 +162,9 @@ impl<'a> Queue<'a> {
             .on(self.ctx.caller.lineage(), self.basin, stream)
     }
 
-    fn take_batches(&self, count: usize) -> Result<(), ServiceError> {
+    fn take_batch(&self) -> Result<(), ServiceError> {
         self.limited(&self.record.name)
-            .map_or(Ok(()), |it| it.take_batches(count))
+            .map_or(Ok(()), |it| it.take_batch())
     }
 
     async fn with_lease(&self, change: QueueChange) -> Result<(), ServiceError> {

@@ -31,7 +31,8 @@ impl Queue<'_> {
         }
         let names = targets.iter().map(|target| self.whole_name(target));
         let names = names.collect::<Result<Vec<_>, _>>()?;
-        self.take_batches(targets.len())?;
+        self.limited(&self.record.name)
+            .map_or(Ok(()), |it| it.take_seeks(targets.len()))?;
         self.frontend.metadata.linearize().await?;
         let checks = names
             .iter()

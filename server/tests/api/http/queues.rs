@@ -397,7 +397,7 @@ async fn limited(token: &str, basin: &str) -> (TestNode, NamedTempFile, Api, Api
 }
 
 #[tokio::test]
-async fn a_large_seek_counts_against_its_token_and_does_not_stop_its_basin() {
+async fn a_large_seek_delays_the_seeks_that_share_a_limit_but_no_appends() {
     let (_node, _file, operator, limited) = limited("append-batches = 1", "append-batches = 2").await;
     let seek = |name| {
         limited.post(
@@ -416,6 +416,19 @@ async fn a_large_seek_counts_against_its_token_and_does_not_stop_its_basin() {
         .parse()
         .unwrap();
     assert!(wait > 30, "{wait}");
+    let issued = issue(&limited, json!({"id": "issued", "scope": Scope::all()})).await;
+    for other in [&with(&operator, &issued), &operator] {
+        let refused = other
+            .post("/streams/q/seek", json!({"streams": [{"stream": "s1"}]}))
+            .await;
+        let wait: u64 = refused
+            .expect(429)
+            .header("retry-after")
+            .unwrap()
+            .parse()
+            .unwrap();
+        assert!(wait > 30, "{wait}");
+    }
     append(&operator, "s1", &["a"]).await;
 }
 
@@ -432,7 +445,9 @@ async fn copies_of_a_due_extension_are_rate_limited() {
     let extension = json!({"lease": job["lease"], "lease_secs": 3600});
     let copies = (0..32).map(|_| limited.post("/streams/q/extend", extension.clone()));
     let replies = futures::future::join_all(copies).await;
-    assert_eq!(replies.iter().filter(|it| it.status == 204).count(), 1);
+    // One is due, and the rate allows another for each second that this takes.
+    let extended = replies.iter().filter(|it| it.status == 204).count();
+    assert!((1..16).contains(&extended), "{extended}");
 }
 
 #[tokio::test]
