@@ -751,6 +751,7 @@ paths:
       operationId: extend
       tags: [queues]
       summary: Renew a lease
+      description: The lease then lasts at least `lease_secs`. It is never shortened.
       security: [{token: [read, append]}]
       parameters:
         - $ref: "#/components/parameters/BasinHeader"

@@ -66,7 +66,8 @@ pub const CLAIM_STOP_GRACE: Duration = Duration::from_millis(500);
 /// A worker retries the report of a result at least this long. An expired lease is valid until a claim has ended it.
 pub const REPORT_PATIENCE: Duration = Duration::from_secs(300);
 
-/// How long a worker waits for one response about a lease. It leaves time to try another node if one hangs.
+/// How long a worker waits for one response about a lease. It leaves time to try another node if one hangs, but
+/// does not give up on a slow commit for the sake of a short lease.
 pub fn attempt_timeout(lease: Duration) -> Duration {
-    (lease / 5).clamp(Duration::from_secs(1), Duration::from_secs(10))
+    (lease / 5).clamp(Duration::from_secs(3), Duration::from_secs(10))
 }

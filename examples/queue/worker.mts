@@ -71,7 +71,7 @@ async function post(
   deadline = Date.now() + 300_000,
 ): Promise<string> {
   // A node that hangs must leave time to try another.
-  const limitSecs = "wait" in body ? Number(body.wait) + 10 : Math.min(Math.max(queue.leaseSecs / 5, 1), 10);
+  const limitSecs = "wait" in body ? Number(body.wait) + 10 : Math.min(Math.max(queue.leaseSecs / 5, 3), 10);
   const url = `${queue.url.replace(/\/+$/, "")}/v1/streams/${encodeURIComponent(queue.name)}/${action}`;
   for (let attempt = 0; ; attempt++) {
     const [status, text] = await fetch(url, {

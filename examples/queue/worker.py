@@ -4,6 +4,7 @@ import json
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from http.client import HTTPException
 from itertools import count
@@ -70,15 +71,16 @@ class Queue:
         url = f"{self.url.rstrip('/')}/v1/streams/{quote(self.name, safe='')}/{action}"
         deadline = deadline or time.monotonic() + 300
         # A node that hangs must leave time to try another.
-        limit = body["wait"] + 10 if "wait" in body else min(max(self.lease_secs / 5, 1), 10)
+        limit = body["wait"] + 10 if "wait" in body else min(max(self.lease_secs / 5, 3), 10)
         for attempt in count():
             timeout = max(min(limit, deadline - time.monotonic()), 0.01)
             try:
                 with urlopen(Request(url, json.dumps(body).encode(), headers), timeout=timeout) as reply:
                     return json.loads(reply.read() or "null")
             except HTTPError as error:
-                with error:
-                    why, is_temporary = error.read().decode(), error.code >= 500 or error.code in (408, 429)
+                why, is_temporary = str(error), error.code >= 500 or error.code in (408, 429)
+                with error, suppress(OSError, HTTPException):
+                    why = error.read().decode(errors="replace")
             except (OSError, HTTPException) as error:
                 why, is_temporary = str(error), True
             if not is_temporary or time.monotonic() + 0.5 > deadline:

@@ -227,6 +227,10 @@ impl Queue {
     /// # Errors
     /// `lease_lost` if the lease has ended. If [`Error::may_have_happened`] is true, this call may have ended it.
     pub async fn ack(&self, lease: &str, next: SeqNum) -> Result<(), Error> {
+        self.ack_within(Duration::MAX, lease, next).await
+    }
+
+    async fn ack_within(&self, limit: Duration, lease: &str, next: SeqNum) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let message = AckRequest {
             basin,
@@ -236,12 +240,12 @@ impl Queue {
         };
         let call = |channel, request| async move { rpc::queue(channel).ack(request).await };
         self.stream
-            .call(Safety::Idempotent, message, call)
+            .call_within(self.at_most(limit), Safety::Idempotent, message, call)
             .await
             .map(drop)
     }
 
-    /// Makes the lease last for `duration` from now.
+    /// Makes the lease last for at least `duration` from now.
     ///
     /// # Errors
     /// `lease_lost` if the lease has ended.
@@ -254,7 +258,7 @@ impl Queue {
             lease_secs: Some(whole_secs(duration)),
         };
         let call = |channel, request| async move { rpc::queue(channel).extend(request).await };
-        let limit = attempt_timeout(duration).min(self.stream.shared().request_timeout);
+        let limit = self.at_most(attempt_timeout(duration));
         self.stream
             .call_within(limit, Safety::Idempotent, message, call)
             .await
@@ -267,6 +271,10 @@ impl Queue {
     /// # Errors
     /// As for [`ack`](Self::ack).
     pub async fn fail(&self, lease: &str, error: &str) -> Result<(), Error> {
+        self.fail_within(Duration::MAX, lease, error).await
+    }
+
+    async fn fail_within(&self, limit: Duration, lease: &str, error: &str) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let error = error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned();
         let message = FailRequest {
@@ -277,9 +285,14 @@ impl Queue {
         };
         let call = |channel, request| async move { rpc::queue(channel).fail(request).await };
         self.stream
-            .call(Safety::Idempotent, message, call)
+            .call_within(self.at_most(limit), Safety::Idempotent, message, call)
             .await
             .map(drop)
+    }
+
+    /// The client's timeout for a request, but no more than `limit`.
+    fn at_most(&self, limit: Duration) -> Duration {
+        self.stream.shared().request_timeout.min(limit)
     }
 
     fn names(&self) -> (String, String) {

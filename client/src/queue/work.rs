@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryStreamExt};
 use millrace_api::error::ErrorCode;
-use millrace_api::limits::{CLAIM_STOP_GRACE, LEASE_DEFAULT, REPORT_PATIENCE};
+use millrace_api::limits::{CLAIM_STOP_GRACE, LEASE_DEFAULT, REPORT_PATIENCE, attempt_timeout};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{ClaimOptions, Job, Queue};
@@ -192,11 +192,16 @@ impl Queue {
         };
         let stopped = stop.then(|()| sleep(options.lease));
         let deadline = timeout(options.lease.max(REPORT_PATIENCE), stopped).map(drop);
+        let limit = attempt_timeout(options.lease);
         let reported = match &result {
-            Ok(()) => self.retry_until(deadline, || self.ack(&lease, next)).await,
+            Ok(()) => {
+                self.retry_until(deadline, || self.ack_within(limit, &lease, next))
+                    .await
+            }
             Err(error) => {
                 tracing::warn!(stream, error, "the handler failed");
-                self.retry_until(deadline, || self.fail(&lease, error)).await
+                self.retry_until(deadline, || self.fail_within(limit, &lease, error))
+                    .await
             }
         };
         if let Err(error) = reported {

@@ -158,7 +158,10 @@ fn only_the_current_lease_changes_a_stream() {
         lease,
         lease_ms: 1000,
     };
-    assert_eq!(change(&mut model, 900, extend(lease(1, 0))), Done);
+    // The second is committed late.
+    for now_ms in [900, 100] {
+        assert_eq!(change(&mut model, now_ms, extend(lease(1, 0))), Done);
+    }
     assert_eq!(
         (claim(&mut model, 1899), seek(&mut model, 1899, 1, Some(5))),
         (None, Leased)

@@ -56,7 +56,7 @@ impl Queue<'_> {
         loop {
             self.limited(&self.record.name)
                 .map_or(Ok(()), |it| it.may_read())?;
-            self.take_batches(1)?;
+            self.take_batch()?;
             let Some(grant) = self.lease(lease_ms, deadline).await? else {
                 return Ok(None);
             };
@@ -105,6 +105,7 @@ impl Queue<'_> {
         options: ClaimOptions,
     ) -> Result<Option<Job>, ServiceError> {
         let (mut renewed, lease) = (grant.since, grant.lease);
+        let commit_ms = grant.since.elapsed().as_millis() as u64;
         let Some(stream) = self.frontend.metadata.stream(lease.stream)? else {
             return Ok(None);
         };
@@ -134,8 +135,10 @@ impl Queue<'_> {
         if job.parts.is_empty() && skipped == 0 && !closed {
             return self.end(grant, QueueChange::Ack { lease, next }).await;
         }
-        // The worker counts its lease from the response.
-        if renewed.elapsed() > Duration::from_millis(lease_ms / 3) && !self.renew(lease, lease_ms).await? {
+        // The worker counts its lease from the response, and this renewal may take as long to commit as the claim.
+        if renewed.elapsed() > Duration::from_millis(lease_ms / 3)
+            && !self.renew(lease, lease_ms + commit_ms).await?
+        {
             return Ok(None);
         }
         grant.keep();

@@ -3,7 +3,7 @@
 //! It has one entry in flight and starts at most one per interval, so queues cannot crowd out other changes of the
 //! metadata. Without queues it sleeps.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,19 +34,16 @@ const TICK: Duration = Duration::from_millis(500);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Bounds the rows that one round reads.
 const STEPS_MAX: usize = 4 * QUEUE_ITEMS_MAX;
-/// How long a stopping node tries to return the leases that it could not deliver.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The leases of older ones only expire.
+/// How long a stopping node tries to return the leases that it could not deliver. That takes up to two entries.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Claims in doubt that are remembered. Beyond that, the leases that end first are left to expire.
 const DOUBTS_MAX: usize = 4096;
 
 type Batch = Vec<(QueueKey, Request)>;
 
-/// A claim whose entry may be committed, even much later. Its lease would hold a stream that no worker has.
-struct Doubt {
-    queue: QueueKey,
-    nonce: u64,
-    until_ms: u64,
-}
+/// The nonces of claims whose entry may be committed, even much later, by the end of their leases and by queue. Such a
+/// lease would hold a stream that no worker has.
+type Doubts = BTreeMap<(u64, QueueKey), BTreeSet<u64>>;
 
 pub struct Dispatcher {
     frontend: Arc<Frontend>,
@@ -55,7 +52,10 @@ pub struct Dispatcher {
     rotation: Rotation,
     /// Exists while there are lanes.
     feed: Option<ChangeFeed<(StreamId, StreamId)>>,
-    doubts: VecDeque<Doubt>,
+    doubts: Doubts,
+    /// No entry has been applied since the last doubt. Its lease may have expired unseen, so claims wait for such an entry:
+    /// they would end that lease and count an attempt.
+    needs_entry: bool,
     rounds: u64,
     tick_at: Instant,
     sweep_at: Instant,
@@ -68,7 +68,8 @@ impl Dispatcher {
             lanes: BTreeMap::new(),
             rotation: Rotation::default(),
             feed: None,
-            doubts: VecDeque::new(),
+            doubts: Doubts::new(),
+            needs_entry: false,
             rounds: 0,
             tick_at: Instant::now(),
             sweep_at: Instant::now(),
@@ -91,7 +92,7 @@ impl Dispatcher {
         let frontend = self.frontend.clone();
         let mut changed = frontend.meta.queues_changed();
         loop {
-            if self.rotation.is_empty() {
+            if self.rotation.is_empty() && !self.needs_entry {
                 let is_busy = !(self.lanes.is_empty() && self.doubts.is_empty());
                 tokio::select! {
                     biased;
@@ -108,7 +109,7 @@ impl Dispatcher {
             let now_ms = frontend.clock.time_for_expiry();
             let filled = frontend.meta.state().at_once(|view| self.fill(view, now_ms));
             let pause = match filled {
-                Ok(batch) if batch.is_empty() => CHECK_INTERVAL,
+                Ok(batch) if batch.is_empty() && !self.needs_entry => CHECK_INTERVAL,
                 Ok(batch) => self.propose(batch, now_ms, began).await,
                 Err(error) => {
                     tracing::error!(%error, "failed to read the rows of a queue");
@@ -170,15 +171,18 @@ impl Dispatcher {
     }
 
     fn release_doubtful(&mut self) {
-        for doubt in std::mem::take(&mut self.doubts) {
+        let now_ms = self.frontend.clock.time_for_expiry();
+        for ((until_ms, queue), mut nonces) in std::mem::take(&mut self.doubts) {
             let state = self.frontend.meta.state();
-            let leases = state.at_once(|view| view.leases_until(doubt.queue.1, doubt.until_ms));
-            let mut leases = leases.into_iter().flatten().map(|(lease, _)| lease);
-            if let Some(lease) = leases.find(|it| it.nonce == doubt.nonce) {
-                self.lane(doubt.queue)
-                    .push(Request::own(QueueChange::Release { lease, delay_ms: 0 }));
-            } else if doubt.until_ms > self.frontend.clock.time_for_expiry() {
-                self.doubts.push_back(doubt);
+            let leases = state.at_once(|view| view.leases_until(queue.1, until_ms));
+            for (lease, _) in leases.into_iter().flatten() {
+                if nonces.remove(&lease.nonce) {
+                    self.lane(queue)
+                        .push(Request::own(QueueChange::Release { lease, delay_ms: 0 }));
+                }
+            }
+            if !nonces.is_empty() && (until_ms > now_ms || self.needs_entry) {
+                self.doubts.insert((until_ms, queue), nonces);
             }
         }
     }
@@ -219,7 +223,13 @@ impl Dispatcher {
     }
 
     /// Answers the requests, and returns the time from this round's start to the next.
-    async fn propose(&mut self, batch: Batch, now_ms: u64, began: Instant) -> Duration {
+    async fn propose(&mut self, mut batch: Batch, now_ms: u64, began: Instant) -> Duration {
+        if self.needs_entry {
+            for (key, claim) in batch.extract_if(.., |(_, it)| matches!(it.change, QueueChange::Claim { .. }))
+            {
+                self.lane(key).push(claim);
+            }
+        }
         let items = batch.iter().map(|((_, queue), request)| {
             self.frontend.queue_inbox.proposed[request.change.kind()].inc();
             QueueItem {
@@ -236,6 +246,9 @@ impl Dispatcher {
                 for ((key, request), outcome) in batch.into_iter().zip(outcomes) {
                     self.finish(key, request, Ok(outcome), began);
                 }
+                if std::mem::take(&mut self.needs_entry) {
+                    self.release_doubtful();
+                }
                 return ENTRY_INTERVAL;
             }
             Err(error) => error,
@@ -247,16 +260,20 @@ impl Dispatcher {
             {
                 // A waiting claim is proposed again, for another lease.
                 let nonce = std::mem::replace(nonce, self.frontend.env.random_u128() as u64);
-                let until_ms = now_ms + *lease_ms;
-                self.doubts.push_back(Doubt {
-                    queue,
-                    nonce,
-                    until_ms,
-                });
+                self.needs_entry = true;
+                self.doubts
+                    .entry((now_ms + *lease_ms, queue))
+                    .or_default()
+                    .insert(nonce);
             }
             self.finish(queue, request, Err(change_error(&error)), began);
         }
-        self.doubts.drain(..self.doubts.len().saturating_sub(DOUBTS_MAX));
+        let mut count: usize = self.doubts.values().map(BTreeSet::len).sum();
+        while count > DOUBTS_MAX
+            && let Some((_, nonces)) = self.doubts.pop_first()
+        {
+            count -= nonces.len();
+        }
         RETRY_PAUSE
     }
 

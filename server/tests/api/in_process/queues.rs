@@ -121,7 +121,7 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
-    for (delay, lease_secs) in [(4, 3), (25, 3600)] {
+    for (delay, lease_secs) in [(4, 3), (25, 3600), (25, 5)] {
         let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
         let node = with_job(
             dir.path(),
@@ -141,7 +141,9 @@ async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
         // The claim that is left waiting would end a lease that has expired.
         let claim = || try_claim(&node, delay + 2, lease_secs);
         let (first, second, ()) = tokio::join!(claim(), claim(), open);
-        ack(&node, first.xor(second).expect("one job")).await;
+        let job = first.xor(second).expect("one job");
+        assert_eq!(job.attempt, 1);
+        ack(&node, job).await;
         node.stop().await;
     }
 }

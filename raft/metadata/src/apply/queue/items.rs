@@ -64,7 +64,10 @@ impl Step<'_, '_> {
             QueueChange::Seek { stream, next } => self.seek(*stream, *next),
             QueueChange::Ack { lease, next } => self.ack(*lease, *next),
             QueueChange::Extend { lease, lease_ms } => self.with_lease(*lease, |step, row| {
-                let state = step.leased(lease.nonce, *lease_ms);
+                // An extension that is committed late must not undo a newer one.
+                let left_ms = row.state.timer_ms().unwrap_or(0).saturating_sub(step.now_ms);
+                let kept_ms = if left_ms < TIMER_AHEAD_MAX_MS { left_ms } else { 0 };
+                let state = step.leased(lease.nonce, kept_ms.max(*lease_ms));
                 Some(QueueRow { state, ..row })
             }),
             QueueChange::Fail { lease, error } => self.with_lease(*lease, |step, row| {
