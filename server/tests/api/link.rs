@@ -105,8 +105,16 @@ async fn pass(
             return (status, headers, Body::from_stream(broken.into_stream())).into_response();
         }
     }
-    let chunks = response.bytes_stream().take(if is_cut { 1 } else { usize::MAX });
-    (status, headers, Body::from_stream(chunks)).into_response()
+    if is_cut {
+        return (
+            status,
+            headers,
+            Body::from_stream(response.bytes_stream().take(1)),
+        )
+            .into_response();
+    }
+    // With the trailers of gRPC.
+    (status, headers, Body::new(reqwest::Body::from(response))).into_response()
 }
 
 async fn linked() -> Linked {
@@ -236,6 +244,7 @@ async fn a_job_that_the_forwarder_cannot_pass_on_goes_back_without_an_attempt() 
     let api = queue_with_job(&linked).await;
     linked.faults.breaks_jobs.store(true, Relaxed);
     api.refuses(Call::Claim, "hot_server").await;
+    api.over(Transport::Grpc).refuses(Call::Claim, "hot_server").await;
     let page = api
         .ok(Call::Http(Method::GET, "/v1/streams/q/watched", Value::Null))
         .await;

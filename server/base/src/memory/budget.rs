@@ -235,8 +235,8 @@ impl Lease {
         self.try_by(Rule::Ahead, bytes)
     }
 
-    /// Like [`try_grow`](Self::try_grow), but only while half of the budget stays free beyond what the client holds. So its share has room for a
-    /// further quarter of the budget.
+    /// Like [`try_grow`](Self::try_grow), but only while half of the budget stays free beyond what the client holds.
+    /// So its share has room for a further quarter of the budget.
     pub fn try_grow_spare(&mut self, bytes: usize) -> bool {
         self.try_by(Rule::Spare, bytes)
     }

@@ -6,14 +6,17 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use axum::http::{HeaderName, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
+use futures::future::BoxFuture;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use millrace_api::error::ErrorCode;
 use millrace_api::json::Lease;
-use millrace_server_base::memory::Held;
-use millrace_server_service::access::Access;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::{Account, Held};
+use tokio::sync::oneshot;
 
 pub(super) const LEASE: HeaderName = HeaderName::from_static("millrace-lease");
 
@@ -22,38 +25,61 @@ pub(crate) fn name_lease(response: &mut Response, lease: Lease) {
     response.headers_mut().insert(LEASE, text);
 }
 
-/// Reads a job into the client's share of memory. Returns its lease if it does not fit, or does not arrive whole.
-pub(super) async fn receive(access: &Access, response: Response) -> Result<Response, Lease> {
-    let (mut parts, mut body) = response.into_parts();
-    let named = parts.headers.remove(LEASE);
-    let Some(lease) = named.and_then(|it| it.to_str().ok()?.parse::<Lease>().ok()) else {
-        return Ok(Response::from_parts(parts, body));
-    };
+/// `None` unless the response is a job.
+pub(super) fn take_lease(response: &mut Response) -> Option<Lease> {
+    response.headers_mut().remove(LEASE)?.to_str().ok()?.parse().ok()
+}
+
+/// Returns the whole job. If that fails, or the client leaves first, it runs `give_back`, which yields the owner's response.
+pub(super) async fn pass_on(
+    share: Account,
+    job: Response,
+    give_back: BoxFuture<'static, Option<Response>>,
+) -> Result<Response, ServiceError> {
+    let (mut client, answer) = oneshot::channel();
+    tokio::spawn(async move {
+        let received = tokio::select! {
+            biased;
+            () = client.closed() => None,
+            received = receive(share, job) => received,
+        };
+        match received {
+            Some(job) => {
+                if client.send(Ok(job)).is_err() {
+                    give_back.await;
+                }
+            }
+            None => drop(client.send(Err(undelivered(give_back.await)))),
+        }
+    });
+    answer.await.unwrap_or_else(|_| Err(undelivered(None)))
+}
+
+/// Reads a job into the client's share of memory. `None` if it does not fit, or does not arrive whole.
+async fn receive(share: Account, job: Response) -> Option<Response> {
+    let (parts, mut body) = job.into_parts();
     let length = parts.headers.get(header::CONTENT_LENGTH);
     let length = length.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
     // These bytes are on their way, so they cannot wait for a turn.
-    let Ok(mut memory) = access.responses().lease_now(length) else {
-        return Err(lease);
-    };
-    let (mut chunks, mut trailers) = (Vec::new(), None);
+    let mut memory = share.lease_now(length).ok()?;
+    let (mut chunks, mut trailers, mut bytes) = (Vec::new(), None, Held::size_of(&[]));
     loop {
-        if !memory.try_grow_now(Held::size_of(&chunks)) {
-            return Err(lease);
+        if !memory.try_grow_now(bytes) {
+            return None;
         }
         match body.frame().await.map(|it| it.map(Frame::into_data)) {
-            Some(Ok(Ok(data))) => chunks.push(data),
+            Some(Ok(Ok(data))) => {
+                bytes += data.len();
+                chunks.push(data);
+            }
             Some(Ok(Err(last))) => trailers = last.into_trailers().ok(),
-            Some(Err(_)) => return Err(lease),
+            Some(Err(_)) => return None,
             None => break,
         }
     }
     // In gRPC, a relay reports a failure in the trailers.
-    if trailers
-        .as_ref()
-        .and_then(|it| it.get("grpc-status"))
-        .is_some_and(|it| it != "0")
-    {
-        return Err(lease);
+    if trailers.as_ref().is_some_and(has_grpc_error) {
+        return None;
     }
     Held::until_sent(memory, &mut chunks);
     let frames = chunks
@@ -61,5 +87,82 @@ pub(super) async fn receive(access: &Access, response: Response) -> Result<Respo
         .map(Frame::data)
         .chain(trailers.map(Frame::trailers));
     let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)));
-    Ok(Response::from_parts(parts, Body::new(body)))
+    Some(Response::from_parts(parts, Body::new(body)))
+}
+
+/// The error for a job that could not be passed on. `answer` is the owner's response to the return of its lease.
+fn undelivered(answer: Option<Response>) -> ServiceError {
+    let why = "the job did not arrive whole, or this client's share of the memory for responses is full";
+    if answer.is_some_and(|it| it.status().is_success() && !has_grpc_error(it.headers())) {
+        super::not_applied(why.into())
+    } else {
+        let message = format!("{why}; its stream may have to wait until the lease expires");
+        ServiceError::new(ErrorCode::Unavailable, message)
+    }
+}
+
+fn has_grpc_error(headers: &HeaderMap) -> bool {
+    headers.get("grpc-status").is_some_and(|it| it != "0")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use futures::FutureExt;
+    use millrace_server_base::memory::{Budget, Client};
+
+    use super::*;
+
+    fn grpc_status(status: &'static str) -> HeaderMap {
+        let name = HeaderName::from_static("grpc-status");
+        HeaderMap::from_iter([(name, HeaderValue::from_static(status))])
+    }
+
+    /// A job of so many KiB, in a share of less than 1 MiB. The receiver learns whether its lease is given back.
+    fn passing_on(
+        kib: usize,
+        status: &'static str,
+    ) -> (
+        impl Future<Output = Result<Response, ServiceError>>,
+        oneshot::Receiver<()>,
+    ) {
+        let data = (0..kib).map(|_| Frame::data(Bytes::from(vec![0; 1 << 10])));
+        let frames = data.chain([Frame::trailers(grpc_status(status))]);
+        let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)));
+        let share = Budget::new("responses", 1 << 20, Duration::ZERO).of(Client::Local);
+        let (sender, given_back) = oneshot::channel();
+        let give_back = Box::pin(async { sender.send(()).ok().map(|()| Response::default()) });
+        (
+            pass_on(share, Response::new(Body::new(body)), give_back),
+            given_back,
+        )
+    }
+
+    #[tokio::test]
+    async fn a_job_goes_back_unless_it_is_whole_and_fits_and_its_client_waits() {
+        let (job, given_back) = passing_on(3, "0");
+        let body = job.await.unwrap().into_body().collect().await.unwrap();
+        assert_eq!(body.trailers(), Some(&grpc_status("0")));
+        assert_eq!(body.to_bytes().len(), 3 << 10);
+        assert!(given_back.await.is_err());
+        for (job, given_back) in [passing_on(3, "14"), passing_on(1 << 10, "0")] {
+            assert!(job.await.is_err() && given_back.await.is_ok());
+        }
+        let (job, given_back) = passing_on(3, "0");
+        assert!(job.now_or_never().is_none() && given_back.await.is_ok());
+    }
+
+    #[test]
+    fn a_claim_counts_as_not_applied_only_if_its_lease_went_back() {
+        let answer = |status: u16, headers| {
+            let mut response = Response::builder().status(status).body(Body::empty()).unwrap();
+            *response.headers_mut() = headers;
+            undelivered(Some(response)).may_have_happened()
+        };
+        assert!(!answer(204, HeaderMap::new()) && !answer(200, grpc_status("0")));
+        assert!(answer(503, HeaderMap::new()) && answer(200, grpc_status("14")));
+        assert!(undelivered(None).may_have_happened());
+    }
 }

@@ -231,7 +231,7 @@ pub(crate) async fn read(
         Either::Right((sent, _)) => Some(sent?).filter(|it| !it.as_ref().is_err_and(is_lost)),
         Either::Left(_) => None,
     };
-    let response = match first {
+    let mut response = match first {
         Some(response) => response?,
         None => {
             let must_not_wait = began.elapsed() >= LONG_WAIT || access.drained().now_or_never().is_some();
@@ -242,21 +242,22 @@ pub(crate) async fn read(
             .await??
         }
     };
-    match Box::pin(claim::receive(&access, response)).await {
-        Ok(response) => Ok(response),
-        Err(lease) => {
-            // If this fails too, the lease expires.
-            let _ = Box::pin(attempt(Terms {
-                must_not_wait: true,
-                returned_lease: Some(lease),
-            }))
-            .await;
-            Err(not_applied(
-                "the job did not arrive whole, or this client's share of the memory for responses is full"
-                    .into(),
-            ))
-        }
-    }
+    let Some(lease) = claim::take_lease(&mut response) else {
+        return Ok(response);
+    };
+    let (entrance, share) = (entrance.clone(), access.responses());
+    let give_back = Box::pin(async move {
+        let terms = Terms {
+            must_not_wait: true,
+            returned_lease: Some(lease),
+        };
+        let request = Request::from_parts(parts, Body::from(body));
+        send_once(&entrance, access, route, request, terms)
+            .await
+            .flatten()
+            .ok()
+    });
+    claim::pass_on(share, response, give_back).await
 }
 
 /// Returns the other cluster's response, whatever its status.
