@@ -7,6 +7,7 @@ pub mod deadline;
 pub mod deletions;
 pub mod env;
 pub mod error;
+pub mod gzip_budget;
 pub mod lifecycle;
 pub mod limits;
 pub mod memory;

@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use millrace_api::grpc::ReadResponse;
 use millrace_api::s2s::Compression;
 use millrace_api::s2s::encode::compress;
+use millrace_server_base::gzip_budget::BudgetedCompression;
 use millrace_server_base::rpc::framing::{COMPRESSED, HEAD_LEN, put_head};
 use millrace_server_base::rpc::reply::read_chunks;
 
@@ -44,14 +45,15 @@ pub(super) fn declared(compression: Compression, mut response: Response) -> Resp
 }
 
 /// A framed message of records, compressed if that makes it smaller.
-pub(super) fn records(compression: Compression, response: ReadResponse) -> Vec<Bytes> {
+pub(super) fn records(compression: &BudgetedCompression, response: ReadResponse) -> Vec<Bytes> {
     let plain = read_chunks(response);
-    if compression == Compression::None {
+    if compression.wanted == Compression::None {
         return plain;
     }
     let mut message = plain.clone();
     message[0].advance(HEAD_LEN);
-    let Some(compressed) = compress(&message, message.iter().map(Bytes::len).sum(), compression) else {
+    let len = message.iter().map(Bytes::len).sum();
+    let Some(compressed) = compress(&message, len, compression.take(len)) else {
         return plain;
     };
     let mut framed = BytesMut::with_capacity(HEAD_LEN + compressed.len());

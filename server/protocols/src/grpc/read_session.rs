@@ -9,6 +9,7 @@ use millrace_api::grpc::{HISTORY_TAG_KEY, ReadResponse};
 use millrace_api::position::SeqNum;
 use millrace_api::s2s::Compression;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::gzip_budget::BudgetedCompression;
 use millrace_server_base::rpc::error::status;
 use millrace_server_base::rpc::reply;
 use millrace_server_service::access::Access;
@@ -22,7 +23,8 @@ use super::compression;
 pub(super) fn reply(frontend: Access, session: Box<ReadSession>, compression: Compression) -> Response {
     let tag = session.tags().own;
     let mut reply = reply::stream(move |output| async move {
-        let failed = read::run(&frontend, session, &output, Messages(compression)).await?;
+        let messages = Messages(frontend.gzip_budget().limit(compression));
+        let failed = read::run(&frontend, session, &output, messages).await?;
         Ok(failed.map_or(Ok(()), |error| Err(status(&error))))
     });
     reply.headers_mut().insert(HISTORY_TAG_KEY, tag.into());
@@ -59,14 +61,14 @@ pub(super) fn check_history(tags: &Tags, tag: u64, next: SeqNum) -> Result<(), S
     }
 }
 
-#[derive(Clone, Copy)]
-struct Messages(Compression);
+#[derive(Clone)]
+struct Messages(BudgetedCompression);
 
 impl Encode for Messages {
     const RENDERING: Rendering = Rendering::Protobuf;
 
     fn form(&self) -> Form {
-        match self.0 {
+        match self.0.wanted {
             Compression::None => Form::Grpc,
             Compression::Zstd => Form::GrpcZstd,
             Compression::Gzip => Form::GrpcGzip,
@@ -74,7 +76,7 @@ impl Encode for Messages {
     }
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {
-        Ok(compression::records(self.0, message(event)))
+        Ok(compression::records(&self.0, message(event)))
     }
 }
 
@@ -90,8 +92,23 @@ fn message(event: ReadEvent) -> ReadResponse {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::StreamId;
+    use millrace_server_base::gzip_budget::GzipBudget;
+    use millrace_server_service::operations::types::RecordBatch;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_beyond_the_gzip_budget_are_sent_uncompressed() {
+        let mut encoder = Messages(GzipBudget::default().limit(Compression::Gzip));
+        let is_compressed = |_: &u8| {
+            let batch = RecordBatch {
+                parts: vec![vec![0; 1 << 20].into()],
+                ..RecordBatch::default()
+            };
+            encoder.encode(ReadEvent::Batch(batch)).unwrap().concat().len() < 1 << 20
+        };
+        assert_eq!((0..10).filter(is_compressed).count(), 8);
+    }
 
     #[test]
     fn a_session_resumes_only_where_its_history_is_intact() {

@@ -62,7 +62,6 @@ struct App {
     basin_domain: Option<Arc<str>>,
     has_tls: bool,
     durable: Arc<DurableOptions>,
-    gzip: durable::gzip::GzipBudget,
     cors: Arc<Cors>,
     /// That of the handler's route.
     operation: Option<Operation>,
@@ -88,7 +87,6 @@ pub fn router(
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
         has_tls,
         durable: Arc::new(durable),
-        gzip: Default::default(),
         cors: Arc::new(cors),
         operation: Some(Operation::Append),
     });

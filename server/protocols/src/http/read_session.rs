@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use millrace_api::s2s::Compression;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::gzip_budget::BudgetedCompression;
 use millrace_server_base::rpc::output::{Broken, Output};
 use millrace_server_service::access::Access;
 use millrace_server_service::operations::types::ReadEvent;
@@ -11,14 +12,14 @@ use millrace_server_service::session::read::{self, Encode};
 
 use super::frames::{read_event, terminal};
 
-#[derive(Clone, Copy)]
-struct Frames(Compression);
+#[derive(Clone)]
+struct Frames(BudgetedCompression);
 
 impl Encode for Frames {
     const RENDERING: Rendering = Rendering::Protobuf;
 
     fn form(&self) -> Form {
-        match self.0 {
+        match self.0.wanted {
             Compression::None => Form::S2s,
             Compression::Zstd => Form::S2sZstd,
             Compression::Gzip => Form::S2sGzip,
@@ -26,7 +27,11 @@ impl Encode for Frames {
     }
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {
-        read_event(event, self.0)
+        let len = match &event {
+            ReadEvent::Batch(batch) => batch.parts.iter().map(Bytes::len).sum(),
+            _ => 0,
+        };
+        read_event(event, self.0.take(len))
     }
 }
 
@@ -37,11 +42,33 @@ pub(super) async fn run(
     compression: Compression,
     output: Output,
 ) -> Result<(), Broken> {
-    match read::run(&frontend, session, &output, Frames(compression)).await? {
+    let frames = Frames(frontend.gzip_budget().limit(compression));
+    match read::run(&frontend, session, &output, frames).await? {
         None => Ok(()),
         Some(error) => {
             frontend.session_failed((&error).into());
             output.send(terminal(&error)).await
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_server_base::gzip_budget::GzipBudget;
+    use millrace_server_service::operations::types::RecordBatch;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_beyond_the_gzip_budget_are_sent_uncompressed() {
+        let mut encoder = Frames(GzipBudget::default().limit(Compression::Gzip));
+        let is_compressed = |_: &u8| {
+            let batch = RecordBatch {
+                parts: vec![vec![0; 1 << 20].into()],
+                ..RecordBatch::default()
+            };
+            encoder.encode(ReadEvent::Batch(batch)).unwrap().concat().len() < 1 << 20
+        };
+        assert_eq!((0..10).filter(is_compressed).count(), 8);
     }
 }

@@ -21,6 +21,7 @@ use http_body_util::BodyExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::s2s::Compression as Coding;
 use millrace_api::s2s::encode::compress;
+use millrace_server_base::gzip_budget::{BudgetedCompression, GzipBudget};
 use millrace_server_base::memory::Held;
 use tower::{Layer, Service};
 use tower_http::CompressionLevel;
@@ -36,15 +37,29 @@ const COMPRESS_ABOVE: u16 = 1024;
 
 const YAML: &str = "application/yaml";
 
-type Which = And<And<SizeAbove, NotForContentType>, NotForContentType>;
+type Which = And<And<And<SizeAbove, NotForContentType>, NotForContentType>, WithinBudget>;
+
+#[derive(Clone)]
+pub(super) struct WithinBudget(BudgetedCompression);
+
+impl Predicate for WithinBudget {
+    fn should_compress<B: http_body::Body>(&self, response: &http::Response<B>) -> bool {
+        self.0.take(response.body().size_hint().lower() as usize) == self.0.wanted
+    }
+}
+
+fn accepted(headers: &HeaderMap) -> Coding {
+    let offers = headers
+        .get(header::ACCEPT_ENCODING)
+        .and_then(|it| it.to_str().ok());
+    offers.map_or(Coding::None, Coding::from_accept_encoding)
+}
 
 /// Serves a file that needs no token, and so is compressed only once.
 pub fn yaml_file(text: &'static str) -> MethodRouter {
     let cache = Arc::<[OnceLock<Option<Bytes>>; 2]>::default();
     get(move |headers: HeaderMap| {
-        let (plain, accepted) = (Bytes::from(text), headers.get(header::ACCEPT_ENCODING));
-        let coding =
-            Coding::from_accept_encoding(accepted.and_then(|it| it.to_str().ok()).unwrap_or_default());
+        let (plain, coding) = (Bytes::from(text), accepted(&headers));
         let cached = |index: usize, name| {
             let bytes = cache[index].get_or_init(|| compress(&[text.into()], text.len(), coding));
             Some(([(header::CONTENT_ENCODING, name)], bytes.clone()?))
@@ -62,19 +77,19 @@ pub fn yaml_file(text: &'static str) -> MethodRouter {
 
 /// Wraps a service in [`Compress`].
 #[derive(Clone)]
-pub(super) struct CompressLayer;
+pub(super) struct CompressLayer(pub GzipBudget);
 
 impl<S> Layer<S> for CompressLayer {
     type Service = Compress<S>;
 
     fn layer(&self, service: S) -> Compress<S> {
-        Compress(service)
+        Compress(service, self.0.clone())
     }
 }
 
 /// Compresses the replies of a service, except those of sessions.
 #[derive(Clone)]
-pub(super) struct Compress<S>(S);
+pub(super) struct Compress<S>(S, GzipBudget);
 
 impl<S> Service<Request> for Compress<S>
 where
@@ -94,14 +109,17 @@ where
         {
             return Either::Left(self.0.call(request));
         }
+        let coding = accepted(request.headers());
         // It borrows the service, because a second copy would be cloned for every request.
         let mut compression = Compression::new(&mut self.0)
+            .gzip(coding == Coding::Gzip)
             // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
             .quality(CompressionLevel::Precise(2))
             .compress_when(
                 SizeAbove::new(COMPRESS_ABOVE + 1)
                     .and(NotForContentType::SSE)
-                    .and(NotForContentType::const_new(YAML)),
+                    .and(NotForContentType::const_new(YAML))
+                    .and(WithinBudget(self.1.limit(coding))),
             );
         Either::Right(compression.call(request).and_then(finish as Finish))
     }
@@ -146,12 +164,36 @@ mod tests {
     use super::*;
     use crate::web::reply;
 
+    #[tokio::test(start_paused = true)]
+    async fn replies_beyond_the_gzip_budget_are_sent_uncompressed() {
+        let list = || future::ready(reply::parts(media::JSON, vec![vec![b' '; 1 << 19].into(); 2]));
+        let router: Router = Router::new()
+            .route("/", get(list))
+            .layer(CompressLayer(GzipBudget::default()));
+        for (offers, expected) in [("identity", 0), ("gzip", 8), ("gzip, zstd;q=0.1", 10)] {
+            let mut compressed = 0;
+            for _ in 0..10 {
+                let request = http::Request::get("/").header(header::ACCEPT_ENCODING, offers);
+                let response = router.clone().oneshot(request.body(Body::empty()).unwrap()).await;
+                compressed += response
+                    .unwrap()
+                    .headers()
+                    .get_all(header::CONTENT_ENCODING)
+                    .iter()
+                    .count();
+            }
+            assert_eq!(compressed, expected, "{offers}");
+        }
+    }
+
     #[tokio::test]
     async fn a_compressed_reply_counts_until_it_is_sent() {
         let memory = Memory::default();
         let account = memory.responses.of(Client::Local);
         let list = move || future::ready(reply::counted(&account, media::JSON, vec![b' '; 100_000]).unwrap());
-        let router: Router = Router::new().route("/", get(list)).layer(CompressLayer);
+        let router: Router = Router::new()
+            .route("/", get(list))
+            .layer(CompressLayer(GzipBudget::default()));
         let request = http::Request::get("/").header(header::ACCEPT_ENCODING, "zstd");
         let response = router
             .oneshot(request.body(Body::empty()).unwrap())

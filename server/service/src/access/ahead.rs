@@ -5,6 +5,7 @@
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::gzip_budget::GzipBudget;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::{Limited, StorageRoom};
 use millrace_server_base::memory::{Account, Client, Memory};
@@ -88,6 +89,10 @@ impl Access {
 
     pub fn memory(&self) -> &Memory {
         self.frontend.memory()
+    }
+
+    pub fn gzip_budget(&self) -> &GzipBudget {
+        &self.frontend.gzip_budget
     }
 
     /// The caller's share of the memory for responses.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::request::Parts;
 use millrace_api::access::Operation;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::gzip_budget::GzipBudget;
 use millrace_server_base::memory::Memory;
 use millrace_server_base::traces::TraceParent;
 
@@ -28,6 +29,10 @@ impl Entrance {
 
     pub fn memory(&self) -> &Memory {
         self.frontend.memory()
+    }
+
+    pub fn gzip_budget(&self) -> &GzipBudget {
+        &self.frontend.gzip_budget
     }
 
     /// Checks the request's token. `operation` is that of the route, for the metrics and the audit log.

@@ -21,7 +21,7 @@ use crate::operations::types::{ReadEvent, RecordBatch};
 use crate::operations::{Form, ReadSession, Rendering, SharedBatch};
 
 /// How a protocol writes events.
-pub trait Encode: Copy + Send {
+pub trait Encode: Clone + Send {
     const RENDERING: Rendering;
 
     fn form(&self) -> Form;
@@ -114,7 +114,7 @@ impl<E: Encode> Source for Box<Reading<E>> {
             if self.ending.poll_unpin(cx).is_ready() {
                 return Poll::Ready(None);
             }
-            let (form, mut for_all) = (self.encoder.form(), self.encoder);
+            let (form, mut for_all) = (self.encoder.form(), self.encoder.clone());
             let Reading {
                 session,
                 encoder,

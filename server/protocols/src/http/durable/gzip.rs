@@ -3,16 +3,11 @@
 //! Each page gets a compressor of its own, so a stalled reader holds only a checksum. The trailer follows only the last page.
 //! Browsers accept a stream without it, so it does not replace the other signs of a cut.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use axum::http::header;
 use axum::http::request::Parts;
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use millrace_api::s2s::Compression as Coding;
-use parking_lot::Mutex;
-use tokio::runtime::Handle;
-use tokio::time::Instant;
+use millrace_server_base::gzip_budget::GzipBudget;
 
 use crate::forward::Envelope;
 
@@ -20,10 +15,6 @@ use crate::forward::Envelope;
 pub(super) const COMPRESS_ABOVE: usize = 1024;
 /// Higher levels save 5% of a conversation, and take up to ten times as long on some content.
 const LEVEL: u32 = 2;
-/// For each of the runtime's threads. The slowest content then takes about a fifth of their time.
-const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
-/// So much of that rate can be used at once.
-const BURST: Duration = Duration::from_secs(1);
 /// Deflate, without a name or time, from an unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
@@ -37,26 +28,6 @@ pub(crate) fn is_accepted(request: &Parts) -> bool {
         .filter_map(|it| it.to_str().ok())
         .flat_map(|it| it.split(','));
     offers.any(|offer| Coding::from_accept_encoding(offer) == Coding::Gzip)
-}
-
-/// Bounds the CPU time of a node's compression, which costs many times more than the rest of a read. Pages beyond it are
-/// sent uncompressed. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct GzipBudget {
-    paid_until: Arc<Mutex<Option<Instant>>>,
-}
-
-impl GzipBudget {
-    fn try_take(&self, bytes: usize) -> bool {
-        let rate = BYTES_PER_SECOND * Handle::current().metrics().num_workers() as f64;
-        let (now, mut paid_until) = (Instant::now(), self.paid_until.lock());
-        let from = paid_until.map_or(now, |it| it.max(now));
-        let has_room = from < now + BURST;
-        if has_room {
-            *paid_until = Some(from + Duration::from_secs_f64(bytes as f64 / rate));
-        }
-        has_room
-    }
 }
 
 pub(super) struct Gzip {
@@ -132,6 +103,7 @@ fn deflate(page: &[u8], is_last: bool, out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
+    use std::time::Duration;
 
     use flate2::read::GzDecoder;
     use rand::rngs::SmallRng;
@@ -143,7 +115,7 @@ mod tests {
     async fn pages_beyond_the_budget_are_stored_until_time_has_passed() {
         let (mut gzip, page) = (Gzip::within(&GzipBudget::default()), vec![b'x'; 1 << 20]);
         let mut pages = Vec::from_iter((0..10).map(|_| gzip.encode(&page, false)));
-        tokio::time::advance(BURST / 8).await;
+        tokio::time::advance(Duration::from_millis(125)).await;
         pages.extend([false, true].map(|is_last| gzip.encode(&page, is_last)));
         let stored = (0..).zip(&pages).filter(|(_, it)| it.len() > page.len());
         assert_eq!(Vec::from_iter(stored.map(|(number, _)| number)), [8, 9, 11]);
