@@ -14,6 +14,9 @@ use crate::copier::Copier;
 use crate::stream::{Step, Visited, foreign};
 use crate::sweep::Job;
 
+/// Streams that a warning names.
+const EXAMPLES_MAX: usize = 10;
+
 #[derive(PartialEq)]
 pub struct Pending {
     basin: BasinName,
@@ -122,10 +125,9 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
     let is_open = copier.retry(|| is_open(copier, basin)).await?;
     let moves = |stream: &StreamName| {
         let is_new = |opened: &HashSet<_>| opened.contains(&(basin.clone(), stream.clone()));
-        copier.selection.has_stream(basin, stream)
-            && (!is_open || copier.opened.lock().as_ref().is_some_and(is_new))
+        !is_open || copier.opened.lock().as_ref().is_some_and(is_new)
     };
-    let (mut left, mut example) = (0, None);
+    let (mut left, mut examples) = (0, Vec::new());
     let [source, target] = [&copier.source, &copier.target].map(|side| StreamApi::new(side, basin, name));
     let mut after = Some(String::new());
     while let Some(start) = after {
@@ -144,6 +146,9 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
             stream, next, tail, ..
         } in page.streams
         {
+            if !copier.selection.has_stream(basin, &stream) {
+                continue;
+            }
             if moves(&stream) {
                 targets.push(SeekTarget {
                     stream,
@@ -151,7 +156,9 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
                 });
             } else if next < tail {
                 left += 1;
-                example.get_or_insert((stream, next));
+                if examples.len() < EXAMPLES_MAX {
+                    examples.push(format!("{stream:?} from record {next}"));
+                }
             }
         }
         let refused = copier.retry(|| target.seek(&targets)).await?.refused;
@@ -166,11 +173,12 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
             .rename(&format!("copying the positions of {basin}/{name}"));
         after = page.next_start_after;
     }
-    if let Some((stream, next)) = example {
+    if left > 0 {
         copier.progress.note(&format!(
             "warning: the queue {basin}/{name} has unhandled records in {left} streams that this run did not open, such as \
-             {stream:?} from record {next}; unless an earlier run has copied their positions, set them at the target with \
-             `millrace seek`"
+             {}; unless an earlier run has copied their positions, set them at the target with \
+             `millrace seek`",
+            examples.join(", ")
         ));
     }
     Ok(())

@@ -126,13 +126,11 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
     let first = run(millrace(&copy).args(["--exclude", "queued-basin/s2"]))
         .await
         .assert_ok();
-    assert!(
-        first.says("1 leased") && first.says("such as \"s2\" from record 0"),
-        "{first:?}"
-    );
+    assert!(first.says("1 leased") && !first.says("unhandled"), "{first:?}");
     assert_eq!(drain(&target, 1).await?, ["a"]);
     // A later run moves only the position of the stream that it opens.
-    run(&mut millrace(&copy)).await.assert_ok();
+    let second = run(&mut millrace(&copy)).await.assert_ok();
+    assert!(second.says("such as \"s1\" from record 1;"), "{second:?}");
     assert_eq!(drain(&target, 1).await?, ["b"]);
     append(&target, "s1", "c").await?;
     assert_eq!(drain(&target, 1).await?, ["c"]);
