@@ -1,8 +1,11 @@
 //! Members of several releases in one group: none is told what it may not know, until the upgrade is finalised.
 
+use std::sync::Arc;
+
 use futures::future::join_all;
 use millrace_api::bug::{Bug, planted};
 use millrace_metadata::command::{Command, SetVersion};
+use millrace_metadata::record::account::Account;
 use millrace_metadata::record::is_transient;
 use millrace_metadata::refused::Refused;
 use millrace_metadata::version::{Release, TooNew, Version};
@@ -22,6 +25,8 @@ pub struct Upgrade {
     pub version: Version,
     /// Every voter and learner, in order of their numbers.
     pub members: Vec<Asked>,
+    /// An account's home is finalized after its other locations.
+    pub account: Option<Arc<Account>>,
 }
 
 /// A member, and what it said when it was asked who it is.
@@ -90,6 +95,8 @@ impl Upgrade {
                 Err(why) => silent.push(format!("{why}: start it, or remove it from the cluster")),
             }
         }
+        let account = self.account.as_ref().filter(|_| newest > self.version);
+        old.extend(account.and_then(|it| it.obstacle_to(newest)));
         (old, silent)
     }
 }
@@ -112,6 +119,7 @@ impl Meta {
         Ok(Upgrade {
             version: self.version()?,
             members,
+            account: self.state().account()?,
         })
     }
 

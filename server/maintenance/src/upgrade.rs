@@ -237,6 +237,9 @@ mod tests {
             if members_version == earlier {
                 let refused = meta.finalize().await.unwrap_err().to_string();
                 assert!(refused.contains("location us"), "{refused}");
+                assert!(meta.upgrade().await.unwrap().to_do()[0].contains("location us"));
+                let raise = meta.propose(SetVersion { version: VERSION_MAX }).await;
+                assert!(raise.is_err());
             }
             assert_eq!(meta.applied_index(), applied);
             meta.shutdown().await;

@@ -150,9 +150,12 @@ impl EraseNow {
             last.extend(found.map_err(|error| format!("failed to read {}: {error}", store_name(zone)))?);
         }
         self.wait("logs flushed", last, |id| {
-            Ok(self
-                .is_needed(*id)?
-                .then(|| format!("channel {} is not flushed; see its node's log", id.channel)))
+            Ok(self.is_needed(*id)?.then(|| {
+                format!(
+                    "channel {} is not flushed; see its node's log and flush-interval",
+                    id.channel
+                )
+            }))
         })
         .await
     }

@@ -23,7 +23,7 @@ use millrace_server_service::context::RequestContext;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::operations::types::{CreateBasin, ProvisionOutcome};
 use millrace_server_service::watches::Watches;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Basin, Declaration};
 
@@ -182,7 +182,14 @@ impl BackgroundTask for Pending {
         if self.entries.is_empty() {
             std::future::pending::<()>().await;
         }
-        sleep(self.pause).await;
+        // A queue that waits for an upgrade misses the records before its creation.
+        let version = self.meta.version().ok();
+        let finalized = async {
+            while self.meta.version().ok() == version {
+                sleep(PAUSE_MIN).await;
+            }
+        };
+        let _ = timeout(self.pause, finalized).await;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
@@ -206,7 +213,12 @@ impl Entry {
         let awaits = Watches::of(frontend).supports(watch).await == Ok(false);
         if awaits && self.logged.replace(WHY) != Some(WHY) {
             let (basin, kind) = (&self.basin, watch.kind());
-            tracing::warn!(%basin, %stream, "this {kind} of the init file will be created when the upgrade is finalized");
+            let advice = if watch.is_queue() {
+                "; to handle earlier records, then run `millrace seek BASIN/QUEUE --from-start`"
+            } else {
+                ""
+            };
+            tracing::warn!(%basin, %stream, "this {kind} of the init file will be created when the upgrade is finalized{advice}");
         }
         awaits
     }
