@@ -16,6 +16,10 @@ case " $* " in
   *" -p"* | *" --package"*) build=("${ONE_CRATE[@]}") ;;
 esac
 [ $# -gt 0 ] || set -- --tests
+if [[ " $* " == *" --tests "* && " $* " == *" --test "* ]]; then
+  echo "test.sh: Cargo ignores --test beside --tests; run them separately" >&2
+  exit 2
+fi
 # These tests start `millrace`, which Cargo does not build for another package.
 [[ " $* " != *" --test jepsen "* ]] || with_commit build_dev
 
