@@ -86,7 +86,7 @@ impl Shared {
         &self,
         route: Option<&Route>,
         safety: Safety,
-        limit: Duration,
+        mut limit: Duration,
         message: M,
         call: impl Fn(Channel, Request<M>) -> F,
     ) -> Result<T, Error>
@@ -118,6 +118,10 @@ impl Shared {
                 return Err(if maybe { error.after_maybe() } else { error });
             }
             maybe |= safety != Safety::Read && error.may_have_happened();
+            // A limit below the usual one is for trying another node soon, but the server may only be slow.
+            if matches!(error, Error::Timeout(_)) && limit < self.request_timeout {
+                limit = limit.saturating_add(limit / 2).min(self.request_timeout);
+            }
             let pause = backoff.next(&error);
             tracing::debug!(%error, tries, ?pause, node = %node.uri(), "retrying request");
             avoid = error.blames_node().then_some(node);
@@ -147,4 +151,25 @@ impl Shared {
 /// The node that serves the stream, according to the reply.
 pub(crate) fn owner(metadata: &MetadataMap) -> Option<&str> {
     metadata.get(OWNER)?.to_str().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_limit_grows_after_a_timeout_but_not_beyond_the_usual_one() {
+        let builder = Client::builder().endpoints(["http://127.0.0.1:1"]);
+        let shared = builder.build().unwrap().shared;
+        let usual = shared.request_timeout;
+        for (takes, is_answered) in [(usual.mul_f64(0.9), true), (usual.mul_f64(1.1), false)] {
+            let slow = |_, _| async move {
+                sleep(takes).await;
+                Ok(Response::new(()))
+            };
+            let called = shared.call_routed(None, Safety::Idempotent, usual.mul_f64(0.8), (), slow);
+            assert_eq!(called.await.is_ok(), is_answered);
+        }
+    }
 }

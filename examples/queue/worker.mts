@@ -71,7 +71,7 @@ async function post(
   deadline = Date.now() + 300_000,
 ): Promise<string> {
   // A node that hangs must leave time to try another.
-  const limitSecs = "wait" in body ? Number(body.wait) + 10 : Math.min(Math.max(queue.leaseSecs / 5, 3), 10);
+  let limitSecs = "wait" in body ? Number(body.wait) + 10 : Math.min(Math.max(queue.leaseSecs / 5, 3), 10);
   const url = `${queue.url.replace(/\/+$/, "")}/v1/streams/${encodeURIComponent(queue.name)}/${action}`;
   for (let attempt = 0; ; attempt++) {
     const [status, text] = await fetch(url, {
@@ -86,8 +86,10 @@ async function post(
       signal: AbortSignal.timeout(Math.ceil(Math.max(Math.min(limitSecs * 1000, deadline - Date.now()), 1))),
     })
       .then(async (response) => [response.status, await response.text()] as const)
-      .catch((error) => [503, String(error.cause ?? error)] as const);
+      .catch((error) => [error.name === "TimeoutError" ? 504 : 503, String(error.cause ?? error)] as const);
     if (status < 300) return text;
+    // It may only be slow.
+    if (status === 504) limitSecs *= 1.5;
     const isTemporary = status >= 500 || status === 408 || status === 429;
     if (!isTemporary || Date.now() + 500 > deadline) throw new Error(`failed to ${action}: ${text}`);
     if (attempt === 0) console.warn(`failed to ${action} at ${queue.url}, retrying: ${text}`);

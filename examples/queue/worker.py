@@ -83,6 +83,8 @@ class Queue:
                     why = error.read().decode(errors="replace")
             except (OSError, HTTPException) as error:
                 why, is_temporary = str(error), True
+                if isinstance(error, TimeoutError):  # It may only be slow.
+                    limit *= 1.5
             if not is_temporary or time.monotonic() + 0.5 > deadline:
                 raise RefusedError(f"failed to {action}: {why}")
             if attempt == 0:

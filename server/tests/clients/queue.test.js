@@ -39,7 +39,7 @@ test("a hung extension is retried, and the lease is lost only when it ends", asy
   });
   t.mock.method(AbortSignal, "timeout", (ms) => {
     const timeout = new AbortController();
-    setTimeout(() => timeout.abort(), ms);
+    setTimeout(() => timeout.abort(new DOMException("timed out", "TimeoutError")), ms);
     return timeout.signal;
   });
   const sent = [];
@@ -60,6 +60,7 @@ test("a hung extension is retried, and the lease is lost only when it ends", asy
   }
   // The extended lease counts from the first attempt.
   assert.ok(Math.abs(Date.now() - (sent[0] + 30_000)) <= 500, `lost at ${Date.now()}, after requests at ${sent}`);
+  assert.ok(sent[4] - sent[3] > sent[3] - sent[2] + 1000, `it waits longer after a timeout: ${sent}`);
 });
 
 describe("a queue's worker", { concurrency: true, timeout: 60_000 }, () => {

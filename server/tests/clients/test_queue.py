@@ -101,3 +101,4 @@ class HungServerTest(unittest.TestCase):
                 Queue("http://127.0.0.1:9", "basin", "jobs", lease_secs=30).run({"stream": "s", "lease": "l"}, handle)
         # The extended lease counts from the first attempt.
         self.assertAlmostEqual(now, sent[0] + 30, delta=0.5)
+        self.assertGreater(sent[4] - sent[3], sent[3] - sent[2] + 1, "it waits longer after a timeout")
