@@ -48,6 +48,23 @@ impl Predicate for WithinBudget {
     }
 }
 
+/// Gzip wherever the library may choose it. It prefers zstd unless the offers have weights.
+fn charged_as(headers: &HeaderMap) -> Coding {
+    let offers = |text: &[u8]| {
+        let mut lines = headers.get_all(header::ACCEPT_ENCODING).iter();
+        lines.any(|it| {
+            it.as_bytes()
+                .windows(text.len())
+                .any(|it| it.eq_ignore_ascii_case(text))
+        })
+    };
+    if offers(b"gzip") && (offers(b";") || accepted(headers) != Coding::Zstd) {
+        Coding::Gzip
+    } else {
+        Coding::None
+    }
+}
+
 fn accepted(headers: &HeaderMap) -> Coding {
     let offers = headers
         .get(header::ACCEPT_ENCODING)
@@ -109,10 +126,9 @@ where
         {
             return Either::Left(self.0.call(request));
         }
-        let coding = accepted(request.headers());
+        let coding = charged_as(request.headers());
         // It borrows the service, because a second copy would be cloned for every request.
         let mut compression = Compression::new(&mut self.0)
-            .gzip(coding == Coding::Gzip)
             // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
             .quality(CompressionLevel::Precise(2))
             .compress_when(
@@ -170,7 +186,13 @@ mod tests {
         let router: Router = Router::new()
             .route("/", get(list))
             .layer(CompressLayer(GzipBudget::default()));
-        for (offers, expected) in [("identity", 0), ("gzip", 8), ("gzip, zstd;q=0.1", 10)] {
+        for (offers, expected) in [
+            ("identity", 0),
+            ("gzip, zstd", 10),
+            ("gzip", 8),
+            ("x-gzip", 0),
+            ("gzip, zstd;q=0.1", 0),
+        ] {
             let mut compressed = 0;
             for _ in 0..10 {
                 let request = http::Request::get("/").header(header::ACCEPT_ENCODING, offers);
