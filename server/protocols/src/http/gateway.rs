@@ -155,7 +155,11 @@ impl Gateway {
             Kind::Read if parts.method == Method::POST => {
                 access.authorize(Operation::Read, None, None)?;
                 let budget = BodyBudget::new(access.memory(), access.payer(), &parts.extensions);
-                let received = body::receive(&budget, &parts.headers, body, body::Kind::Json).await?;
+                let received = tokio::select! {
+                    biased;
+                    received = body::receive(&budget, &parts.headers, body, body::Kind::Json) => received?,
+                    why = access.ending() => return Err(why.into()),
+                };
                 parts.headers.remove(header::CONTENT_ENCODING);
                 Box::pin(forward::read(
                     entrance,
