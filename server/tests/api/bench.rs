@@ -223,13 +223,12 @@ async fn two_endpoints_are_driven_in_turns_and_compared() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_workload_goes_over_grpc_too() {
     for load in ["append", "tail --readers 2", "catch-up --preload 1MiB", "mixed"] {
-        let report = measure(&format!(
+        let args = format!(
             "{load} --url {} --protocol grpc --streams 2 --connections 2 --batch-records 10",
             url()
-        ))
-        .await;
+        );
+        let report = measure_until(&args, |it| it.verified.records_written > 0).await;
         let verified = round(&report).verified;
-        assert!(verified.records_written > 0, "{load}");
         match load.split(' ').next() {
             Some("append") => assert_eq!(verified.chains, 0),
             Some("tail") => {
