@@ -607,6 +607,19 @@ async fn unknown_tokens_share_their_calls_to_the_home() {
 }
 
 #[tokio::test]
+async fn a_revocation_ends_a_forwarded_claim_that_waits_for_its_body() {
+    let (home, _member) = pair().await;
+    let (api, gate) = (root(&home).new_basin(json!({})).await, Gate::default());
+    let leaked = api.issue(json!({"id": "leaked", "scope": Scope::all()})).await;
+    let leaked = leaked.with(|it| it.options.gate = Some(gate.clone()));
+    let revoke = async {
+        gate.reached.cancelled().await;
+        api.ok(Call::RevokeToken("leaked".into())).await;
+    };
+    tokio::join!(leaked.refuses(Call::Claim, "authn"), revoke);
+}
+
+#[tokio::test]
 async fn a_join_code_ends_with_the_token_that_asked_for_it() {
     let (home, member) = (located("us"), located("eu"));
     let leaked = root(&home)

@@ -98,7 +98,13 @@ async fn a_lease_is_extended_until_it_is_lost_and_a_deleted_queue_ends_the_loop(
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_that_hangs_is_sent_to_another_endpoint_within_the_lease() {
+async fn an_extension_or_ack_that_hangs_is_sent_to_another_endpoint_within_the_lease() {
+    for is_ack in [false, true] {
+        work_with_one_hung_response(is_ack).await;
+    }
+}
+
+async fn work_with_one_hung_response(is_ack: bool) {
     const LEASE: Duration = Duration::from_secs(9);
     static HANGS_NEXT: AtomicBool = AtomicBool::new(false);
     let node = Running::in_memory(env(), |_| {}).await;
@@ -118,7 +124,7 @@ async fn an_extension_that_hangs_is_sent_to_another_endpoint_within_the_lease() 
     };
     let builder = Client::builder().endpoints(["http://127.0.0.1:1", "http://127.0.0.1:2"]);
     let (_, queue) = queue_through(&builder.connector(connect).seed(1).build().unwrap(), &["x"]).await;
-    let (stop, has_finished) = (CancellationToken::new(), Cell::new(false));
+    let (stop, finished_at) = (CancellationToken::new(), Cell::new(None));
     let working = queue.work_until(
         stop.cancelled(),
         WorkOptions::default().lease(LEASE),
@@ -127,13 +133,15 @@ async fn an_extension_that_hangs_is_sent_to_another_endpoint_within_the_lease() 
             // Just before the first extension.
             sleep(LEASE / 4).await;
             HANGS_NEXT.store(true, SeqCst);
-            sleep(LEASE).await;
-            has_finished.set(true);
+            if !is_ack {
+                sleep(LEASE).await;
+            }
+            finished_at.set(Some(Instant::now()));
             Ok::<_, Error>(())
         },
     );
     working.await.unwrap();
-    assert!(has_finished.get() && !HANGS_NEXT.load(SeqCst));
+    assert!(finished_at.get().unwrap().elapsed() < LEASE / 2 && !HANGS_NEXT.load(SeqCst));
     node.stop().await;
 }
 

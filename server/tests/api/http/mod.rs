@@ -16,6 +16,7 @@ mod durable_edges;
 mod durable_gzip;
 mod encryption;
 mod frames;
+mod gzip_budget;
 mod imports;
 mod issuers;
 mod lagging;

@@ -191,6 +191,8 @@ async fn a_queue_is_created_when_the_upgrade_is_finalized_and_is_no_failure_unti
     sleep(LONG).await;
     assert!(watched_prefix(&node).is_none() && !node.has_condition("task_failing"));
     node.meta.finalize().await.unwrap();
-    eventually("the queue is created", async || watched_prefix(&node).is_some()).await;
+    // Records before its creation are not delivered.
+    sleep(Duration::from_millis(500)).await;
+    assert!(watched_prefix(&node).is_some());
     node.stop().await;
 }

@@ -119,19 +119,53 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
     job.ok().flatten().map(|it| it.claimed)
 }
 
+/// Commits then wait for the store.
+fn metadata_in_store(settings: &mut Settings) {
+    settings.metadata = Some(MetadataMode::Store);
+    settings.store = Some("s3://slow?endpoint=http://127.0.0.1:9".into());
+}
+
+fn slow_down_commits(faults: &Faults) {
+    let (least, most) = (Duration::from_secs(2), Duration::from_secs(2));
+    faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_arrives_with_most_of_its_lease_although_every_commit_is_slow() {
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = with_job(dir.path(), env, metadata_in_store).await;
+    slow_down_commits(&faults);
+    let job = try_claim(&node, 20, 5).await.expect("a job");
+    let queue = node.record(&stream("q")).id;
+    let row = node.meta.state().queue_row(queue, job.lease.stream).unwrap();
+    let left_ms = row.unwrap().state.timer_ms().unwrap() - node.frontend.clock.time_for_expiry();
+    assert!(left_ms > 4000, "{left_ms}");
+    faults.heal();
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_waits_for_two_slow_commits_to_give_back_a_lease() {
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = with_job(dir.path(), env.clone(), metadata_in_store).await;
+    slow_down_commits(&faults);
+    let claiming = tokio::time::timeout(Duration::from_millis(100), claim(&node));
+    claiming.await.unwrap_err();
+    node.stop().await;
+    faults.heal();
+    let node = Running::start_in(dir.path(), env, metadata_in_store).await;
+    assert_eq!(claim(&node).await.attempt, 1);
+    node.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_slow_commit_neither_shortens_a_lease_nor_leaves_it_to_nobody() {
     for (delay, lease_secs) in [(4, 3), (25, 3600), (25, 5)] {
         let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
-        let node = with_job(
-            dir.path(),
-            with_store(Arc::new(MemoryStore::new()), &faults),
-            |it| {
-                it.metadata = Some(MetadataMode::Store);
-                it.store = Some("s3://slow?endpoint=http://127.0.0.1:9".into());
-            },
-        )
-        .await;
+        let env = with_store(Arc::new(MemoryStore::new()), &faults);
+        let node = with_job(dir.path(), env, metadata_in_store).await;
         // It holds up the retries of the write too.
         let gate = faults.stall(Rule::default().op(Op::Create), false);
         let open = async {

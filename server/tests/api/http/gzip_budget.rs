@@ -1,0 +1,67 @@
+//! All of a node's protocols and requests share one budget for gzip.
+
+use millrace_api::grpc::{ReadRequest, read_request::Start};
+use prost::Message;
+use reqwest::Method;
+
+use crate::cell::Running;
+use crate::http::durable::send;
+use crate::http::support::{Api, Reply};
+
+const GZIP: (&str, &str) = ("accept-encoding", "gzip");
+const LEN: usize = 30_000;
+
+/// Reads the stream `s` in each way that can compress.
+async fn response_lengths(api: &Api) -> Vec<usize> {
+    let read = || {
+        let request = api.request(Method::GET, "/streams/s/records?seq_num=0&count=1");
+        request.header(GZIP.0, GZIP.1)
+    };
+    let grpc = |method: &str| {
+        let message = ReadRequest {
+            basin: api.basin.clone(),
+            stream: "s".into(),
+            start: Some(Start::SeqNum(0)),
+            count: Some(1),
+            ..ReadRequest::default()
+        };
+        let head = [0, 0, 0, 0, message.encoded_len() as u8];
+        let url = api.base.replace("/v1", "/millrace.v1.StreamService/") + method;
+        (api.h2().client.post(url))
+            .header("content-type", "application/grpc")
+            .header("grpc-encoding", "gzip")
+            .body([&head, &message.encode_to_vec()[..]].concat())
+    };
+    let replies = [
+        Reply::of(read()).await,
+        Reply::of(read().header("content-type", "s2s/proto")).await,
+        Reply::of(grpc("Read")).await,
+        Reply::of(grpc("ReadSession")).await,
+        send(api, "GET s", &[GZIP], "").await,
+        send(api, "GET long", &[GZIP], "").await,
+    ];
+    replies.map(|it| it.expect(200).body.len()).into()
+}
+
+#[tokio::test]
+async fn no_protocol_compresses_once_the_nodes_budget_is_used_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |_| {}).await;
+    let api = Api {
+        basin: node.basin.to_string(),
+        ..Api::at(node.http)
+    };
+    let text = [("content-type", "text/plain")];
+    send(&api, "PUT s", &text, &"x".repeat(LEN)).await.expect(201);
+    // Several pages.
+    let values = format!("[{}0]", "1234567890,".repeat(LEN / 10));
+    let json = [("content-type", "application/json")];
+    send(&api, "PUT long", &json, &values).await.expect(201);
+
+    let lengths = response_lengths(&api).await;
+    assert!(lengths.iter().all(|it| *it < LEN / 10), "{lengths:?}");
+    assert!(node.frontend.gzip_budget.try_take(1 << 40));
+    let lengths = response_lengths(&api).await;
+    assert!(lengths.iter().all(|it| *it >= LEN), "{lengths:?}");
+    node.stop().await;
+}
