@@ -158,7 +158,8 @@ impl ClientBuilder {
     /// Sets the timeout for each attempt of a request, including connecting, and for each acknowledgement in an append
     /// session. A read's [`wait`](crate::ReadOptions::wait) is added to it. Default: 10 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
-        self.request_timeout = timeout;
+        // `Duration::MAX` would overflow in a deadline.
+        self.request_timeout = timeout.min(Duration::from_secs(u32::MAX.into()));
         self
     }
 

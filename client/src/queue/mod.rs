@@ -250,6 +250,11 @@ impl Queue {
     /// # Errors
     /// `lease_lost` if the lease has ended.
     pub async fn extend(&self, lease: &str, duration: Duration) -> Result<(), Error> {
+        self.extend_within(attempt_timeout(duration), lease, duration)
+            .await
+    }
+
+    async fn extend_within(&self, limit: Duration, lease: &str, duration: Duration) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let message = ExtendRequest {
             basin,
@@ -258,9 +263,8 @@ impl Queue {
             lease_secs: Some(whole_secs(duration)),
         };
         let call = |channel, request| async move { rpc::queue(channel).extend(request).await };
-        let limit = self.at_most(attempt_timeout(duration));
         self.stream
-            .call_within(limit, Safety::Idempotent, message, call)
+            .call_within(self.at_most(limit), Safety::Idempotent, message, call)
             .await
             .map(drop)
     }

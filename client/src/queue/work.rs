@@ -183,24 +183,24 @@ impl Queue {
             }
             Err(_) => Err(format!("the handler timed out after {:?}", options.timeout)),
         });
+        let limit = &mut attempt_timeout(options.lease);
         let result = tokio::select! {
             biased;
             result = handled => result,
-            error = self.keep_lease(&lease, options.lease) => {
+            error = self.keep_lease(&lease, options.lease, limit) => {
                 return tracing::warn!(stream, %error, "lost the lease; canceled the handler");
             }
         };
         let stopped = stop.then(|()| sleep(options.lease));
         let deadline = timeout(options.lease.max(REPORT_PATIENCE), stopped).map(drop);
-        let limit = attempt_timeout(options.lease);
         let reported = match &result {
             Ok(()) => {
-                self.retry_until(deadline, || self.ack_within(limit, &lease, next))
+                self.retry_until(deadline, limit, |limit| self.ack_within(limit, &lease, next))
                     .await
             }
             Err(error) => {
                 tracing::warn!(stream, error, "the handler failed");
-                self.retry_until(deadline, || self.fail_within(limit, &lease, error))
+                self.retry_until(deadline, limit, |limit| self.fail_within(limit, &lease, error))
                     .await
             }
         };
@@ -210,25 +210,30 @@ impl Queue {
     }
 
     /// Returns when the lease is lost, or may have expired.
-    async fn keep_lease(&self, lease: &str, duration: Duration) -> Error {
+    async fn keep_lease(&self, lease: &str, duration: Duration, limit: &mut Duration) -> Error {
         let mut renewed = Instant::now();
         loop {
             sleep_until(renewed + duration / 3).await;
-            let extend = || async {
+            let extend = |limit| async move {
                 let sent = Instant::now();
-                self.extend(lease, duration).await.map(|()| sent)
+                self.extend_within(limit, lease, duration).await.map(|()| sent)
             };
-            match self.retry_until(sleep_until(renewed + duration), extend).await {
+            match self
+                .retry_until(sleep_until(renewed + duration), limit, extend)
+                .await
+            {
                 Ok(sent) => renewed = sent,
                 Err(error) => return error,
             }
         }
     }
 
+    /// Raises `limit`, the time for one attempt, to what a slow server needs.
     async fn retry_until<T, F>(
         &self,
         deadline: impl Future<Output = ()>,
-        call: impl Fn() -> F,
+        limit: &mut Duration,
+        call: impl Fn(Duration) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -236,7 +241,10 @@ impl Queue {
         let (mut backoff, began) = (self.stream.shared().backoff(), Instant::now());
         let attempts = async {
             loop {
-                match call().await {
+                let sent = Instant::now();
+                let result = call(*limit).await;
+                *limit = sent.elapsed().mul_f32(1.25).max(*limit);
+                match result {
                     Err(error) if error.retryable() => sleep(backoff.next(&error)).await,
                     done => return done,
                 }

@@ -6,16 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use millrace_client::*;
 use millrace_testkit::wait::eventually;
+use millrace_wal::MemoryStore;
+use millrace_wal::fault::Faults;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::sync::CancellationToken;
 
 use super::{client, stream_of};
-use crate::cell::{Running, env};
+use crate::cell::{Running, env, with_store};
+use crate::in_process::queues::{metadata_in_store, slow_down_commits};
 use crate::node::TestNode;
 use crate::sdk::fixture::soon;
 
@@ -97,6 +100,48 @@ async fn a_lease_is_extended_until_it_is_lost_and_a_deleted_queue_ends_the_loop(
     assert_eq!(ended.unwrap_err().code(), Some("stream_not_found"));
 }
 
+/// A client with two endpoints for the node.
+fn delaying_responses(node: &Running, delay: fn() -> Duration) -> ClientBuilder {
+    let (network, addr) = (env().network, node.http);
+    let connect = move |_| {
+        let network = Arc::clone(&network);
+        async move {
+            let (read, write) = tokio::io::split(network.connect(&addr.to_string()).await?);
+            let answers = ReaderStream::new(read).then(move |bytes| sleep(delay()).map(|()| bytes));
+            Ok(tokio::io::join(StreamReader::new(Box::pin(answers)), write))
+        }
+    };
+    let builder = Client::builder().endpoints(["http://127.0.0.1:1", "http://127.0.0.1:2"]);
+    builder.connector(connect).seed(1)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_without_retries_or_a_request_timeout_keeps_its_lease_on_a_slow_server() {
+    const LEASE: Duration = Duration::from_secs(18);
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = Running::start_in(dir.path(), env, metadata_in_store).await;
+    let builder = delaying_responses(&node, || Duration::ZERO).request_timeout(Duration::MAX);
+    let builder = builder.retry(RetryPolicy {
+        attempts_max: 1,
+        ..RetryPolicy::default()
+    });
+    let (_, queue) = queue_through(&builder.build().unwrap(), &["x"]).await;
+    let stop = CancellationToken::new();
+    let options = WorkOptions::default().lease(LEASE);
+    let working = queue.work_until(stop.cancelled(), options, async |_| {
+        stop.cancel();
+        // Just over the first limit of an attempt.
+        slow_down_commits(&faults, LEASE / 5 + Duration::from_millis(100));
+        sleep(3 * LEASE).await;
+        Ok::<_, Error>(())
+    });
+    working.await.unwrap();
+    faults.heal();
+    assert_eq!(queue.list(None, "").await.unwrap().streams[0].next, 1);
+    node.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_extension_or_ack_that_hangs_is_sent_to_another_endpoint_within_the_lease() {
     for is_ack in [false, true] {
@@ -108,22 +153,11 @@ async fn work_with_one_hung_response(is_ack: bool) {
     const LEASE: Duration = Duration::from_secs(9);
     static HANGS_NEXT: AtomicBool = AtomicBool::new(false);
     let node = Running::in_memory(env(), |_| {}).await;
-    let (network, addr) = (env().network, node.http);
-    let connect = move |_| {
-        let network = Arc::clone(&network);
-        async move {
-            let (read, write) = tokio::io::split(network.connect(&addr.to_string()).await?);
-            let answers = ReaderStream::new(read).then(|bytes| async move {
-                if HANGS_NEXT.swap(false, SeqCst) {
-                    pending::<()>().await;
-                }
-                bytes
-            });
-            Ok(tokio::io::join(StreamReader::new(Box::pin(answers)), write))
-        }
-    };
-    let builder = Client::builder().endpoints(["http://127.0.0.1:1", "http://127.0.0.1:2"]);
-    let (_, queue) = queue_through(&builder.connector(connect).seed(1).build().unwrap(), &["x"]).await;
+    let builder = delaying_responses(&node, || match HANGS_NEXT.swap(false, SeqCst) {
+        true => Duration::MAX,
+        false => Duration::ZERO,
+    });
+    let (_, queue) = queue_through(&builder.build().unwrap(), &["x"]).await;
     let (stop, finished_at) = (CancellationToken::new(), Cell::new(None));
     let working = queue.work_until(
         stop.cancelled(),

@@ -120,13 +120,13 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
 }
 
 /// Commits then wait for the store.
-fn metadata_in_store(settings: &mut Settings) {
+pub fn metadata_in_store(settings: &mut Settings) {
     settings.metadata = Some(MetadataMode::Store);
     settings.store = Some("s3://slow?endpoint=http://127.0.0.1:9".into());
 }
 
-fn slow_down_commits(faults: &Faults) {
-    let (least, most) = (Duration::from_secs(2), Duration::from_secs(2));
+pub fn slow_down_commits(faults: &Faults, by: Duration) {
+    let (least, most) = (by, by);
     faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
 }
 
@@ -135,7 +135,7 @@ async fn a_job_arrives_with_most_of_its_lease_although_every_commit_is_slow() {
     let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
     let env = with_store(Arc::new(MemoryStore::new()), &faults);
     let node = with_job(dir.path(), env, metadata_in_store).await;
-    slow_down_commits(&faults);
+    slow_down_commits(&faults, Duration::from_secs(2));
     let job = try_claim(&node, 20, 5).await.expect("a job");
     let queue = node.record(&stream("q")).id;
     let row = node.meta.state().queue_row(queue, job.lease.stream).unwrap();
@@ -150,7 +150,7 @@ async fn a_stop_waits_for_two_slow_commits_to_give_back_a_lease() {
     let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
     let env = with_store(Arc::new(MemoryStore::new()), &faults);
     let node = with_job(dir.path(), env.clone(), metadata_in_store).await;
-    slow_down_commits(&faults);
+    slow_down_commits(&faults, Duration::from_secs(2));
     let claiming = tokio::time::timeout(Duration::from_millis(100), claim(&node));
     claiming.await.unwrap_err();
     node.stop().await;
