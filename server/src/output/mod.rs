@@ -72,6 +72,11 @@ pub fn note(text: &str) {
     stderr().push(text.as_bytes());
 }
 
+/// How much is queued for standard error.
+pub fn unwritten_note_bytes() -> usize {
+    stderr().unwritten_bytes()
+}
+
 /// Writes a line to standard output. Never waits.
 pub fn announce(line: &str) {
     stdout().push(format!("{line}\n").as_bytes());

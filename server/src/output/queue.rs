@@ -82,6 +82,10 @@ impl Queue {
         self.shared.queued.notify_one();
     }
 
+    pub fn unwritten_bytes(&self) -> usize {
+        self.shared.state.lock().bytes
+    }
+
     /// Waits until the queue is empty, at most for `timeout`, and only once for the same stall.
     pub fn flush(&self, timeout: Duration) {
         let mut state = self.shared.state.lock();

@@ -1,9 +1,12 @@
 //! A queue through the init file, a kill, restores and a copy, and the commands that work on it.
 
+use std::process::Stdio;
+
 use anyhow::Result;
 use millrace_client::{ClaimOptions, Client, Job, Queue};
 use millrace_jepsen::live::process::{Process, Signal};
 use millrace_testkit::wait::{PATIENCE, eventually};
+use rustix::process::{Pid, kill_process};
 use serde_json::json;
 
 use crate::support::{Node, Ran, Scratch, Server, millrace, run};
@@ -253,9 +256,43 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
     assert_eq!(shown().await["counts"]["ready"], 4);
     // It stops when nobody reads its output.
     let mut piped = millrace(&["work", QUEUE, "--url", server.url(), "--", "true"])
-        .stdout(std::process::Stdio::piped())
+        .stdout(Stdio::piped())
         .spawn()?;
     drop(piped.stdout.take());
     assert!(tokio::time::timeout(PATIENCE, piped.wait()).await??.success());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_worker_whose_log_is_not_read_reports_errors_and_stops() -> Result<()> {
+    let scratch = Scratch::new("work-log")?;
+    let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
+    // The failing program writes more than the worker's pipe holds, and no more than fits on the way there.
+    let script = r#"case $MILLRACE_JOB_STREAM in
+          s-daemon) (while [ ! -e go ]; do sleep 0.1; done; echo late >&2; touch survived) & ;;
+          s-trap) trap 'echo late >&2; touch cleaned; exit' TERM; sleep 600 & wait ;;
+          s-bad) seq 25000 >&2; echo the reason >&2; exit 1 ;;
+        esac"#;
+    let mut worker = millrace(&["work", QUEUE, "--timeout=3s", "--url", server.url()]);
+    let worker = worker.args(["--", "sh", "-c", script]).current_dir(dir);
+    let mut worker = worker.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let queue = queue(&server)?;
+    for (name, parked) in [("s-daemon", 0), ("s-trap", 1), ("s-bad", 2)] {
+        append(&server, name, "one").await?;
+        eventually(name, async || {
+            queue.list(None, "").await.unwrap().parked == parked
+        })
+        .await;
+        if name == "s-trap" {
+            std::fs::write(dir.join("go"), "")?;
+            let has_files = async || dir.join("survived").exists() && dir.join("cleaned").exists();
+            eventually("late writers to the log are not killed", has_files).await;
+        }
+    }
+    let error = queue.list(None, "").await?.streams.remove(0).error;
+    assert_eq!(error.as_deref(), Some("exit status: 1: the reason"));
+    let id = Pid::from_raw(worker.id().unwrap() as i32).unwrap();
+    kill_process(id, Signal::TERM)?;
+    assert!(tokio::time::timeout(PATIENCE, worker.wait()).await??.success());
     Ok(())
 }

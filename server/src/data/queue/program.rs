@@ -1,35 +1,44 @@
 //! The process that handles one job of `millrace work`.
 
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::json::Claimed;
 use millrace_api::name::BasinName;
+use parking_lot::Mutex;
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::output;
 
 /// From SIGTERM to SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
 /// For the rest of its standard error, which a process that it has left behind may keep open.
 const DRAIN: Duration = Duration::from_millis(200);
 const KEPT_BYTES: usize = 1024;
+/// While more of the worker's standard error is unwritten, programs that write to theirs have to wait.
+const BACKLOG_BYTES: usize = 64 << 10;
+const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 
 /// Has a process group of its own, so that Ctrl-C lets it finish. Dropping it kills the group.
 pub struct Program {
     child: Child,
+    log: Log,
     /// `None` after a success, so that what it has left running may stay.
     group: Option<Pid>,
 }
 
 impl Program {
     pub fn start(command: &[OsString], basin: &BasinName, job: &Claimed) -> io::Result<Self> {
-        let child = Command::new(&command[0])
+        let mut child = Command::new(&command[0])
             .args(&command[1..])
             .env("MILLRACE_JOB_BASIN", basin.as_str())
             .env("MILLRACE_JOB_STREAM", job.stream.as_str())
@@ -43,29 +52,25 @@ impl Program {
             .process_group(0)
             .spawn()?;
         let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        Ok(Self { child, group })
+        let log = Log::forward(child.stderr.take());
+        Ok(Self { child, log, group })
     }
 
     /// Writes its input, and waits for its end. The error has the exit status and the last line of its standard error.
     pub async fn finish(&mut self, input: &str) -> Result<(), String> {
-        let (stdin, stderr, mut last) = (self.child.stdin.take(), self.child.stderr.take(), Vec::new());
-        let status = {
-            let write = async {
-                if let Some(mut stdin) = stdin {
-                    // A program need not read its input.
-                    let _ = stdin.write_all(input.as_bytes()).await;
-                }
-            };
-            let mut piping = std::pin::pin!(async { tokio::join!(write, forward(stderr, &mut last)) });
-            tokio::select! {
-                biased;
-                _ = &mut piping => self.child.wait().await,
-                status = self.child.wait() => {
-                    let _ = timeout(DRAIN, piping).await;
-                    status
-                }
+        let stdin = self.child.stdin.take();
+        let write = async {
+            if let Some(mut stdin) = stdin {
+                // A program need not read its input.
+                let _ = stdin.write_all(input.as_bytes()).await;
             }
         };
+        let status = tokio::select! {
+            biased;
+            () = write => self.child.wait().await,
+            status = self.child.wait() => status,
+        };
+        let last = self.log.end().await;
         let status = status.map_err(|error| format!("failed to wait for the program: {error}"))?;
         match String::from_utf8_lossy(&last).trim_end().lines().next_back() {
             _ if status.success() => {
@@ -104,14 +109,50 @@ fn signal(group: Option<Pid>, signal: Signal) {
     let _ = group.map(|group| kill_process_group(group, signal));
 }
 
-/// Passes standard error on, and keeps its end in `last`.
-async fn forward(from: Option<ChildStderr>, last: &mut Vec<u8>) {
-    let Some(mut from) = from else { return };
-    let (mut to, mut buffer) = (tokio::io::stderr(), vec![0; 8192]);
-    while let Ok(len @ 1..) = from.read(&mut buffer).await {
-        last.extend_from_slice(&buffer[..len]);
-        last.drain(..last.len().saturating_sub(KEPT_BYTES));
-        // The job goes on without a log.
-        let _ = to.write_all(&buffer[..len]).await.and(to.flush().await);
+/// Passes standard error on until the last process has closed it, because a write to a closed pipe would kill that process.
+struct Log {
+    state: Arc<Mutex<LogState>>,
+    ended: CancellationToken,
+}
+
+#[derive(Default)]
+struct LogState {
+    last: Vec<u8>,
+    /// The end is wanted now, however slowly the worker's own standard error is read.
+    is_draining: bool,
+}
+
+impl Log {
+    fn forward(from: Option<ChildStderr>) -> Self {
+        let (state, ended) = (Arc::<Mutex<LogState>>::default(), CancellationToken::new());
+        let (shared, guard) = (state.clone(), ended.clone().drop_guard());
+        tokio::spawn(async move {
+            let (Some(mut from), _guard) = (from, guard) else {
+                return;
+            };
+            let mut buffer = vec![0; 8192];
+            while let Ok(len @ 1..) = from.read(&mut buffer).await {
+                shared.lock().keep(&buffer[..len]);
+                let _ = output::Log.write_all(&buffer[..len]);
+                while output::unwritten_note_bytes() > BACKLOG_BYTES && !shared.lock().is_draining {
+                    sleep(BACKLOG_PAUSE).await;
+                }
+            }
+        });
+        Self { state, ended }
+    }
+
+    /// The last bytes that a program wrote before it exited.
+    async fn end(&self) -> Vec<u8> {
+        self.state.lock().is_draining = true;
+        let _ = timeout(DRAIN, self.ended.cancelled()).await;
+        std::mem::take(&mut *self.state.lock()).last
+    }
+}
+
+impl LogState {
+    fn keep(&mut self, bytes: &[u8]) {
+        self.last.extend_from_slice(bytes);
+        self.last.drain(..self.last.len().saturating_sub(KEPT_BYTES));
     }
 }
