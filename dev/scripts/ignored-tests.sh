@@ -50,15 +50,23 @@ available_prerequisites() {
   done <<< "$PREREQUISITES"
 }
 
+# Prints the names of the tests whose reason starts with the argument.
+ignored_tests() {
+  git grep --untracked -h -F -A 4 "#[ignore = \"$1" -- '*.rs' \
+    | awk '/^ *#\[ignore = / { wanted = 1 } wanted && match($0, /fn [a-z0-9_]+/) { print substr($0, RSTART + 3, RLENGTH - 3); wanted = 0 }'
+}
+
 # run_ignored_tests REASON…: runs the tests whose reason starts with one of these. Each must match a test.
 run_ignored_tests() {
-  local reason names=() found
+  local reason names=() found others
   for reason in "$@"; do
-    found=$(git grep --untracked -h -F -A 4 "#[ignore = \"$reason" -- '*.rs' \
-      | awk '/^ *#\[ignore = / { wanted = 1 } wanted && match($0, /fn [a-z0-9_]+/) { print substr($0, RSTART + 3, RLENGTH - 3); wanted = 0 }')
+    found=$(ignored_tests "$reason")
     [ -n "$found" ] || { echo "no test is marked #[ignore = \"$reason…\"]" >&2; return 1; }
     mapfile -t -O ${#names[@]} names <<< "$found"
   done
+  # A name also selects the longer names that contain it.
+  mapfile -t others < <(ignored_tests "" | grep -F "$(printf '%s\n' "${names[@]}")" | grep -vxF "$(printf '%s\n' "${names[@]}")")
+  for found in "${others[@]}"; do names+=(--skip "$found"); done
   dev/scripts/test.sh --lib --bins --test '*' -- --ignored "${names[@]}"
 }
 

@@ -52,15 +52,19 @@ use_server() { if [ -n "${PROGRAM:-}" ]; then MILLRACE_BIN=$(realpath "$PROGRAM"
 install_fault_tools() { [ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults; }
 
 part_check() { ## Formatting, lints, types and licenses
-  local status=0
+  local status=0 lint
   dev/scripts/deps.sh build
   cargo fmt --all -- --check || status=1
-  dev/scripts/lint.sh || status=1
+  # It uses only one core.
+  dev/scripts/lint.sh > "$work/lint" 2>&1 &
+  lint=$!
   dev/scripts/same-features.sh || status=1
   python3 -B dev/scripts/layers_test.py || status=1
   python3 dev/scripts/layers.py || status=1
   check_ignore_reasons || status=1
   clippy --locked -- -D warnings || status=1
+  wait "$lint" || status=1
+  cat "$work/lint"
   return $status
 }
 
@@ -288,7 +292,7 @@ part_copy() { ## `millrace copy` from `s2 lite` under writes and kills
 
 part_slow-browser() { ## The browser tests that take minutes, and the console's screenshots
   use_checks
-  dev/scripts/browser.sh "$MILLRACE_BIN" --grep @slow "$@"
+  dev/scripts/browser.sh "$MILLRACE_BIN" --grep @slow --workers 1 "$@"
 }
 
 part_monitoring() { ## Alerts and dashboard queries, on a Prometheus that scrapes a cluster

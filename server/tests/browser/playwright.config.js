@@ -4,8 +4,8 @@ import { defineConfig } from "@playwright/test";
 export default defineConfig({
   testMatch: "**/*.spec.js",
   outputDir: "../../../test-results",
-  // Each worker starts a cluster and a browser.
-  workers: 1,
+  // Each worker starts a cluster and a browser, and keeps one core busy.
+  workers: 2,
   forbidOnly: Boolean(process.env.CI),
   // These only detect hangs.
   timeout: 180_000,

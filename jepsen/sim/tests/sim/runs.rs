@@ -74,7 +74,7 @@ fn a_few_seeds_find_nothing_wrong() {
 /// These seeds draw a handover at version 2, the series `scaling`, and the series `speculation`. Backups and lifetimes
 /// would only take time.
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
     let run = |seed: &str| {
         let run = simulator(&[

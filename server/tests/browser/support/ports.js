@@ -8,7 +8,8 @@ const used = new Set();
 /** A free loopback address. Its port is below the ephemeral range, so no connection takes it while a node is down. */
 export async function freeAddress() {
   for (;;) {
-    const port = randomInt(12_000, 32_000);
+    // Playwright's two workers never pick the same one.
+    const port = 2 * randomInt(6_000, 16_000) + Number(process.env.TEST_PARALLEL_INDEX ?? 0);
     if (used.has(port)) continue;
     used.add(port);
     const server = createServer().listen(port, "127.0.0.1");
