@@ -183,7 +183,7 @@ impl Queue {
             }
             Err(_) => Err(format!("the handler timed out after {:?}", options.timeout)),
         });
-        let limit = &mut attempt_timeout(options.lease);
+        let limit = &mut AttemptLimit::new(options.lease);
         let result = tokio::select! {
             biased;
             result = handled => result,
@@ -210,7 +210,7 @@ impl Queue {
     }
 
     /// Returns when the lease is lost, or may have expired.
-    async fn keep_lease(&self, lease: &str, duration: Duration, limit: &mut Duration) -> Error {
+    async fn keep_lease(&self, lease: &str, duration: Duration, limit: &mut AttemptLimit) -> Error {
         let mut renewed = Instant::now();
         loop {
             sleep_until(renewed + duration / 3).await;
@@ -228,11 +228,10 @@ impl Queue {
         }
     }
 
-    /// Raises `limit`, the time for one attempt, to what a slow server needs.
     async fn retry_until<T, F>(
         &self,
         deadline: impl Future<Output = ()>,
-        limit: &mut Duration,
+        limit: &mut AttemptLimit,
         call: impl Fn(Duration) -> F,
     ) -> Result<T, Error>
     where
@@ -242,8 +241,8 @@ impl Queue {
         let attempts = async {
             loop {
                 let sent = Instant::now();
-                let result = call(*limit).await;
-                *limit = sent.elapsed().mul_f32(1.25).max(*limit);
+                let result = call(limit.current).await;
+                limit.learn(sent.elapsed());
                 match result {
                     Err(error) if error.retryable() => sleep(backoff.next(&error)).await,
                     done => return done,
@@ -258,9 +257,48 @@ impl Queue {
     }
 }
 
+/// The time for one attempt of a request about a lease. It follows a slow server, also when the client does not retry.
+struct AttemptLimit {
+    least: Duration,
+    current: Duration,
+}
+
+impl AttemptLimit {
+    fn new(lease: Duration) -> Self {
+        let least = attempt_timeout(lease);
+        Self {
+            least,
+            current: least,
+        }
+    }
+
+    /// A quick call resets it, so that occasional hangs do not add up.
+    fn learn(&mut self, took: Duration) {
+        self.current = if took < self.least {
+            self.least
+        } else {
+            self.current.max(took.mul_f32(1.25))
+        };
+    }
+}
+
 /// The server has counted it as that stream's failure, and the next claim gets another.
 fn is_about_one_stream(error: &Error) -> bool {
     [ErrorCode::BadHeader, ErrorCode::DecryptionFailed]
         .iter()
         .any(|code| error.code() == Some(code.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_an_attempt_stays_high_until_a_call_is_quick() {
+        let mut limit = AttemptLimit::new(Duration::from_secs(15));
+        for (took, expected) in [(4, 5), (8, 10), (4, 10), (1, 3)] {
+            limit.learn(Duration::from_secs(took));
+            assert_eq!(limit.current, Duration::from_secs(expected));
+        }
+    }
 }
