@@ -1,6 +1,7 @@
 //! A queue through the init file, a kill, restores and a copy, and the commands that work on it.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::Result;
 use millrace_client::{ClaimOptions, Client, Job, Queue};
@@ -291,6 +292,11 @@ async fn a_worker_whose_log_is_not_read_reports_errors_and_stops() -> Result<()>
     }
     let error = queue.list(None, "").await?.streams.remove(0).error;
     assert_eq!(error.as_deref(), Some("exit status: 1: the reason"));
+    // Its log would be dropped.
+    append(&server, "s-later", "one").await?;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let streams = queue.list(None, "").await?.streams;
+    assert!(streams.iter().all(|it| it.name != "s-later" || it.next == 0));
     let id = Pid::from_raw(worker.id().unwrap() as i32).unwrap();
     kill_process(id, Signal::TERM)?;
     assert!(tokio::time::timeout(PATIENCE, worker.wait()).await??.success());

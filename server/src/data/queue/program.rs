@@ -24,7 +24,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// For the rest of its standard error, which a process that it has left behind may keep open.
 const DRAIN: Duration = Duration::from_millis(200);
 const KEPT_BYTES: usize = 1024;
-/// While more of the worker's standard error is unwritten, programs that write to theirs have to wait.
+/// While more of the worker's standard error is unwritten, claims wait, and so do programs that write to theirs.
 const BACKLOG_BYTES: usize = 64 << 10;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 
@@ -109,6 +109,13 @@ fn signal(group: Option<Pid>, signal: Signal) {
     let _ = group.map(|group| kill_process_group(group, signal));
 }
 
+/// Waits until the worker's standard error has caught up, so that nothing is dropped.
+pub async fn wait_for_log(must_go_on: impl Fn() -> bool) {
+    while output::unwritten_note_bytes() > BACKLOG_BYTES && !must_go_on() {
+        sleep(BACKLOG_PAUSE).await;
+    }
+}
+
 /// Passes standard error on until the last process has closed it, because a write to a closed pipe would kill that process.
 struct Log {
     state: Arc<Mutex<LogState>>,
@@ -134,9 +141,7 @@ impl Log {
             while let Ok(len @ 1..) = from.read(&mut buffer).await {
                 shared.lock().keep(&buffer[..len]);
                 let _ = output::Log.write_all(&buffer[..len]);
-                while output::unwritten_note_bytes() > BACKLOG_BYTES && !shared.lock().is_draining {
-                    sleep(BACKLOG_PAUSE).await;
-                }
+                wait_for_log(|| shared.lock().is_draining).await;
             }
         });
         Self { state, ended }

@@ -179,6 +179,7 @@ impl Worker {
     /// `None` once the worker stops.
     async fn next_job(&self) -> Result<Option<(Claimed, ReadBatch)>> {
         let _turn = self.claims.acquire().await;
+        program::wait_for_log(|| self.stop.is_cancelled()).await;
         let request = ClaimRequest {
             wait: None,
             lease_secs: Some(self.args.lease),
