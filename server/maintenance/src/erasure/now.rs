@@ -315,7 +315,12 @@ impl EraseNow {
             let is_same = now.is_some_and(|it| {
                 it.activated && (it.epoch, it.merge_seq) == (before.epoch, before.merge_seq)
             });
-            Ok(is_same.then(|| format!("the compaction of channel {} is not running", before.channel)))
+            Ok(is_same.then(|| {
+                format!(
+                    "the compaction of channel {} is not running or is stuck; see its node's log",
+                    before.channel
+                )
+            }))
         })
         .await?;
         Ok(erasure.requested_ms)

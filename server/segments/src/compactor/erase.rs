@@ -37,7 +37,7 @@ impl Compactor {
         });
         let count = fitting.count().clamp(1, JOINED_RUNS_MAX as usize);
         let portion = self.grouped(segments.drain(..count).collect())?;
-        let mut groups = self.fetch(portion).await?;
+        let mut groups = self.fetch_from(portion, trims).await?;
         for group in &mut groups {
             if let Some(trim) = trims.get(&group.stream) {
                 self.cut(group, *trim)?;
@@ -52,9 +52,8 @@ impl Compactor {
         self.propose(command).await
     }
 
-    /// Removes the records below `trim`.
+    /// Removes the records below `trim` from the first frame.
     fn cut(&self, group: &mut Group, trim: SeqNum) -> Result<(), MergeError> {
-        group.frames.retain(|frame| frame.header.end_seq() > trim);
         let first = group.frames.first_mut().expect("no segment is wholly trimmed");
         // The commit skips a stream that is gone.
         if first.header.first_seq < trim

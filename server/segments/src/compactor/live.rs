@@ -1,6 +1,7 @@
 //! Reads the live records of objects: the runs that the metadata still name.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -10,7 +11,7 @@ use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::query::{ChainLink, SegmentRecord};
 use millrace_wal::segment::{SegmentFooter, SegmentSuffix};
-use millrace_wal::{FormatError, Frame, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{FormatError, Frame, FrameHeader, ReadRange, StoreError, ZoneStore};
 
 use super::choose::JOINED_RUNS_MAX;
 use super::{Compactor, MergeError};
@@ -118,6 +119,15 @@ impl Compactor {
 
     /// Reads the records of the groups, several requests at a time, each in the order of its object.
     pub(super) async fn fetch(&self, groups: Vec<Vec<SegmentRecord>>) -> Result<Vec<Group>, MergeError> {
+        self.fetch_from(groups, &BTreeMap::new()).await
+    }
+
+    /// The same without the frames that are wholly below their stream's trim point. Their bodies may be damaged.
+    pub(super) async fn fetch_from(
+        &self,
+        groups: Vec<Vec<SegmentRecord>>,
+        trims: &BTreeMap<StreamId, SeqNum>,
+    ) -> Result<Vec<Group>, MergeError> {
         let mut of_objects: BTreeMap<SegmentObjectId, Vec<SegmentRecord>> = BTreeMap::new();
         for segment in groups.iter().flatten() {
             of_objects
@@ -130,7 +140,7 @@ impl Compactor {
             near.into_iter().map(move |near| (object, near))
         });
         let mut read: HashMap<FramesAddress, Vec<Frame>> = stream::iter(near)
-            .map(|(object, near)| self.read(object, near))
+            .map(|(object, near)| self.read(object, near, trims))
             .buffered(READS)
             .map_ok(|read| stream::iter(read.into_iter().map(Ok::<_, MergeError>)))
             .try_flatten()
@@ -154,6 +164,7 @@ impl Compactor {
         &self,
         object: SegmentObjectId,
         near: Vec<SegmentRecord>,
+        trims: &BTreeMap<StreamId, SeqNum>,
     ) -> Result<Vec<(FramesAddress, Vec<Frame>)>, MergeError> {
         let start = near.first().map_or(0, |segment| segment.row.place.offset);
         let end = near.last().map_or(0, end_of);
@@ -165,7 +176,7 @@ impl Compactor {
                 let from = (place.offset - start) as usize;
                 let to = from + place.frames_len as usize;
                 if bytes.len() < to {
-                    self.log_damage(segment);
+                    self.log_damage(segment, None);
                     return Err(FormatError::Truncated {
                         need: to as u64,
                         have: bytes.len() as u64,
@@ -177,31 +188,31 @@ impl Compactor {
                 } else {
                     bytes.slice(from..to)
                 };
-                Ok((
-                    (object, place.offset),
-                    frames(run).inspect_err(|_| self.log_damage(segment))?,
-                ))
+                let damaged = |records| self.log_damage(segment, records);
+                let trim = trims.get(&segment.stream).copied();
+                Ok(((object, place.offset), frames(run, trim, damaged)?))
             });
             runs.collect::<Result<Vec<_>, _>>()
         };
         let key = object.to_string();
         let read = read_checked(&*self.to.store, &key, ReadRange::Range(start..end), all).await;
         if let Ok(None) = read {
-            near.iter().for_each(|segment| self.log_damage(segment));
+            near.iter().for_each(|segment| self.log_damage(segment, None));
         }
         let read = read.map_err(|cause| MergeError::Unread { object, cause })?;
         read.ok_or(MergeError::Missing(object))?
             .map_err(|cause| MergeError::Corrupt { object, cause })
     }
 
-    /// Errors reach `/readyz`, which needs no token, so only the log has the names.
-    fn log_damage(&self, segment: &SegmentRecord) {
+    /// Errors reach `/readyz`, which needs no token, so only the log has the names. `None` is the whole segment.
+    fn log_damage(&self, segment: &SegmentRecord, records: Option<Range<SeqNum>>) {
         let (state, row) = (self.meta.state(), &segment.row);
         if let Ok(Some(stream)) = state.stream_by_id(segment.stream)
             && let Ok(Some(basin)) = state.basin_by_id(stream.basin)
         {
             tracing::warn!(object = %row.object, basin = %basin.name, stream = %stream.name,
-                records = ?row.place.first_seq..row.place.end_seq, "a copy of these records is damaged or missing");
+                records = ?records.unwrap_or(row.place.first_seq..row.place.end_seq),
+                "a copy of these records is damaged or missing");
         }
     }
 
@@ -291,13 +302,21 @@ fn end_of(segment: &SegmentRecord) -> u64 {
     segment.row.place.index_offset()
 }
 
-/// All frames of a run, checked.
-fn frames(mut bytes: Bytes) -> Result<Vec<Frame>, FormatError> {
+/// The checked frames of a run that end above `trim`. `damaged` gets the records of a bad frame, if its header is intact.
+fn frames(
+    mut bytes: Bytes,
+    trim: Option<SeqNum>,
+    damaged: impl Fn(Option<Range<SeqNum>>),
+) -> Result<Vec<Frame>, FormatError> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
-        let frame = Frame::decode(&bytes)?;
-        bytes = bytes.slice(frame.bytes.len()..);
-        frames.push(frame);
+        let header = FrameHeader::decode(&bytes).inspect_err(|_| damaged(None))?;
+        let len = header.frame_len() as usize;
+        if trim.is_none_or(|it| it < header.end_seq()) || len > bytes.len() {
+            let records = header.first_seq..header.end_seq();
+            frames.push(Frame::decode(&bytes).inspect_err(|_| damaged(Some(records)))?);
+        }
+        bytes = bytes.slice(len..);
     }
     Ok(frames)
 }

@@ -207,3 +207,25 @@ async fn damage_makes_an_erasure_overdue_until_it_is_repaired() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn trimming_the_damaged_records_that_the_log_names_lets_an_erasure_finish() -> Result<()> {
+    let scratch = Scratch::new("erase-damaged")?;
+    let node = Node::local(scratch.path(), "node").with(QUICK);
+    let server = node.start().await?;
+    let (api, dir) = (server.api(), store_dir(&node).join("segments"));
+    api.create_basin().await?;
+    for body in ["secret-first", "secret-damaged", "stays"] {
+        api.append("s", body).await?;
+    }
+    eventually("a flush", async || find(&dir, "stays")).await;
+    damage(&dir, "secret-damaged")?;
+    for (point, code) in [("\u{1}", 1), ("\u{2}", 0)] {
+        let trim = json!({"records": [{"headers": [["", "trim"]], "body": "\0".repeat(7) + point}]});
+        send(api.request(Method::POST, "streams/s/records"), trim).await?;
+        assert_eq!(operate(&node, &["storage", "erase"]).await.code, Some(code));
+    }
+    assert!(find(scratch.path(), "secret-").is_none() && find(&dir, "stays").is_some());
+    assert!(server.stop().await?.contains("records=1..2"));
+    Ok(())
+}
