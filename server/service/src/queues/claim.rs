@@ -117,9 +117,19 @@ impl Queue<'_> {
                 )
                 .await;
         };
+        let reading = async {
+            let mut options = options;
+            loop {
+                match self.read(&stream, name.clone(), &grant, lease_ms, options).await {
+                    // The first records may be intact.
+                    Err(error) if is_damage(&error) && options.count != Some(1) => options.count = Some(1),
+                    read => return read,
+                }
+            }
+        };
         let read = tokio::select! {
             biased;
-            read = self.read(&stream, name, &grant, lease_ms, options) => read,
+            read = reading => read,
             ended = self.keep_lease(lease, lease_ms, &mut renewed) => return ended.map(|()| None),
         };
         let job = match read {
@@ -252,6 +262,10 @@ impl Queue<'_> {
             memory,
         })
     }
+}
+
+fn is_damage(error: &ServiceError) -> bool {
+    error.code() == Some(ErrorCode::Storage) && error.retry_after().is_none()
 }
 
 fn naming(stream: &StreamName, error: ServiceError) -> ServiceError {

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use crate::cell::{Running, eventually, stream};
 use crate::in_process::chains::{indexes, packing};
+use crate::in_process::queues;
 use crate::in_process::segments::{emptied, files, hasty, objects};
 
 /// Flips a bit in the middle.
@@ -141,5 +142,27 @@ async fn a_stream_is_deleted_also_when_its_chain_index_cannot_be_read() {
     .await;
     assert_eq!(node.tail(&name).await, 0);
     emptied(dir.path()).await;
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_delivers_the_records_before_a_damaged_object() {
+    let (dir, name) = (tempfile::tempdir().unwrap(), stream("s"));
+    let unmerged = |settings: &mut Settings| {
+        hasty(settings);
+        settings.housekeeping_interval = Some(Duration::from_secs(3600));
+    };
+    let node = Running::start(dir.path(), unmerged).await;
+    queues::create(&node, "q").await.unwrap();
+    node.create(&name).await.unwrap();
+    for (count, body) in [(1, vec![b'a']), (2, vec![b'b'; 2000])] {
+        node.append(&name, &[&body]).await.unwrap();
+        eventually("a flush", async || node.flushed_records(&name) == count).await;
+    }
+    node.stop().await;
+    let size = |path: &&PathBuf| path.metadata().unwrap().len();
+    damage(objects(dir.path(), 'f').iter().max_by_key(size).unwrap());
+    let node = Running::start(dir.path(), unmerged).await;
+    assert_eq!(queues::claim(&node).await.next, 1);
     node.stop().await;
 }
