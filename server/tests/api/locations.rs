@@ -1,8 +1,8 @@
 //! Standalone nodes that form one account. `permissions` sends every operation through the wrong one.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -569,6 +569,68 @@ async fn only_a_goaway_that_excludes_an_append_says_that_it_was_not_applied() {
         async || matches!(api.append(input(&["x"])).await, Err(Refusal::Code(code, _)) if code == "other"),
     )
     .await;
+}
+
+#[tokio::test]
+async fn an_append_is_sent_again_only_if_a_goaway_excludes_it() {
+    // The end of a record, also in base64.
+    const MARKS: [&[u8]; 2] = [b"zzzzzzzz", b"enp6enp6"];
+    let (home, member) = (located("us"), located("eu"));
+    let listener = Env::system()
+        .network
+        .listen(([127, 0, 0, 1], 0).into())
+        .await
+        .unwrap();
+    let (home_url, home_addr) = (
+        format!("http://{}", listener.local_addr().unwrap()),
+        home.addr.to_string(),
+    );
+    // The proxy sends this instead of passing the next mark on, and closes the connection.
+    let last_words = Arc::new(Mutex::new(None::<Vec<u8>>));
+    let shared = last_words.clone();
+    let relay = async move |mut client: BoxedIo| -> std::io::Result<()> {
+        let mut server = Env::system().network.connect(&home_addr).await?;
+        let (mut up, mut down) = (vec![0; 1 << 20], vec![0; 1 << 16]);
+        loop {
+            tokio::select! {
+                Ok(len @ 1..) = client.read(&mut up) => {
+                    let has_mark = up[..len].windows(8).any(|it| MARKS.contains(&it));
+                    let words = shared.lock().unwrap().take_if(|_| has_mark);
+                    if let Some(words) = words {
+                        client.write_all(&words).await?;
+                        client.shutdown().await?;
+                        return tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop);
+                    }
+                    server.write_all(&up[..len]).await?;
+                }
+                Ok(len @ 1..) = server.read(&mut down) => client.write_all(&down[..len]).await?,
+                else => return Ok(()),
+            }
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((io, _)) = listener.accept().await {
+            let relay = relay.clone();
+            tokio::spawn(async move { relay(io).await });
+        }
+    });
+    let add = json!({"action": "add", "location": "eu", "url": member.url(), "home_url": home_url});
+    let code = root(&home).ok(action(add)).await["code"].clone();
+    let join = json!({"action": "join", "code": code, "confirm": true});
+    root(&member).ok(action(join)).await;
+    let basin = root(&member).new_basin(json!({})).await;
+    for (api, len) in [
+        (basin.clone(), 1),
+        (basin.clone(), 300_000),
+        (basin.over(Transport::Grpc), 300_000),
+    ] {
+        let (api, body) = (api.new_stream(json!({})).await, "x".repeat(len) + &"z".repeat(30));
+        *last_words.lock().unwrap() = Some(frame(7, 0, &[0; 4], &[0; 8]));
+        api.write(&[&body]).await;
+        assert!(last_words.lock().unwrap().replace(Vec::new()).is_none());
+        api.append(input(&[&body])).await.refused("other");
+        assert!(api.bodies("seq_num=0").await == [body]);
+    }
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::Lease;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::{Account, Held};
+use millrace_server_base::rpc::framing::HEAD_LEN;
 use tokio::sync::oneshot;
 
 pub(super) const LEASE: HeaderName = HeaderName::from_static("millrace-lease");
@@ -59,17 +60,23 @@ pub(super) async fn pass_on(
 async fn receive(share: Account, job: Response) -> Option<Response> {
     let (parts, mut body) = job.into_parts();
     let length = parts.headers.get(header::CONTENT_LENGTH);
-    let length = length.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
-    // These bytes are on their way, so they cannot wait for a turn.
-    let mut memory = share.lease_now(length).ok()?;
-    let (mut chunks, mut trailers, mut bytes) = (Vec::new(), None, Held::size_of(&[]));
+    let mut length = length.and_then(|it| it.to_str().ok()?.parse().ok());
+    let is_grpc = (parts.headers.get(header::CONTENT_TYPE))
+        .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+    let (mut memory, mut chunks, mut trailers, mut received) = (share.lease(), Vec::new(), None, 0);
     loop {
-        if !memory.try_grow_now(bytes) {
-            return None;
-        }
         match body.frame().await.map(|it| it.map(Frame::into_data)) {
+            Some(Ok(Ok(data))) if data.is_empty() => {}
             Some(Ok(Ok(data))) => {
-                bytes += data.len();
+                if let (true, 0, [_, a, b, c, d, ..]) = (is_grpc, received, &data[..]) {
+                    length = Some(HEAD_LEN + u32::from_be_bytes([*a, *b, *c, *d]) as usize);
+                }
+                received += data.len();
+                // These bytes cannot wait for a turn. Only a client's first lease may take all that is free.
+                if !memory.try_grow_now(Held::size_of(&[]) + received.max(length.unwrap_or(0))) {
+                    share.count_refusal();
+                    return None;
+                }
                 chunks.push(data);
             }
             Some(Ok(Err(last))) => trailers = last.into_trailers().ok(),
@@ -152,6 +159,20 @@ mod tests {
         }
         let (job, given_back) = passing_on(3, "0");
         assert!(job.now_or_never().is_none() && given_back.await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_job_of_a_known_length_needs_no_more_than_that_to_be_free() {
+        const LEN: usize = 900_000;
+        let mut job = vec![0; LEN];
+        job[1..HEAD_LEN].copy_from_slice(&((LEN - HEAD_LEN) as u32).to_be_bytes());
+        for (name, value) in [("content-length", "900000"), ("content-type", "application/grpc")] {
+            let chunks = Vec::from_iter(job.chunks(1 << 14).map(|it| Ok::<_, Infallible>(it.to_vec())));
+            let body = Body::from_stream(stream::iter(chunks));
+            let job = Response::builder().header(name, value).body(body).unwrap();
+            let share = Budget::new("responses", 1 << 20, Duration::ZERO).of(Client::Local);
+            assert!(receive(share, job).await.is_some(), "{name}");
+        }
     }
 
     #[test]

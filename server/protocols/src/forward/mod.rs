@@ -1,4 +1,5 @@
-//! Forwards requests to the other clusters of an account. Only a read can be sent twice.
+//! Forwards requests to the other clusters of an account. Only a read, or a request that the other cluster
+//! has provably not taken, is sent twice.
 //!
 //! Both clusters authenticate the client. The protocols say where a request belongs, and `relay` moves its bytes.
 
@@ -6,6 +7,7 @@ mod boundary;
 pub(crate) mod claim;
 pub(crate) mod outcome;
 mod relay;
+mod upload;
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -33,6 +35,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
+use self::upload::Upload;
 use crate::http::durable::gzip;
 use crate::intake::{BodyBudget, Intake};
 
@@ -331,21 +334,27 @@ async fn send_once(
         HeaderValue::try_from(millrace_api::json::to_vec(&envelope)).expect("names and hosts are ASCII"),
     );
 
+    let lane = if is_complete || (shape.kind == Kind::Read && shape.framing == Some(Framing::Grpc)) {
+        Lane::Download(payer.family())
+    } else {
+        Lane::upload(payer, client.filter(|_| shape.kind == Kind::AppendSession))
+    };
+    let head = Request::from_parts(parts, ());
+    let mut upload = Upload::new((!is_complete).then_some(intake));
+    if shape.kind == Kind::Other {
+        upload.keep_for_retry(lane, head.clone());
+    }
+
     pool.forwarded.inc();
     let opened = async {
         let lease = pool
             .budget
             .of(payer)
-            .lease_now(REQUEST_BYTES + extra_head_bytes(&parts.uri, &parts.headers))?;
-        let lane = if is_complete || (shape.kind == Kind::Read && shape.framing == Some(Framing::Grpc)) {
-            Lane::Download(payer.family())
-        } else {
-            Lane::upload(payer, client.filter(|_| shape.kind == Kind::AppendSession))
-        };
+            .lease_now(REQUEST_BYTES + extra_head_bytes(head.uri(), head.headers()))?;
         let opened = if pool.is_unresponsive() {
             Err(Unsent::Unreachable(UNRESPONSIVE.into()))
         } else {
-            pool.open(lane, Request::from_parts(parts, ()), is_complete).await
+            pool.open(lane, head, is_complete).await
         };
         let failed = |why| match why {
             Unsent::NoConnection => not_applied(why.to_string()),
@@ -371,7 +380,7 @@ async fn send_once(
         target,
         _lease: lease,
     };
-    Ok(relay.start(request, (!is_complete).then_some(intake)).await)
+    Ok(relay.start(request, upload).await)
 }
 
 /// Ends a response of unknown length with a mark that the forwarder removes. HAProxy ends a response normally when its node

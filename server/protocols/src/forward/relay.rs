@@ -16,8 +16,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
-use futures::{FutureExt, stream};
-use h2::client::ResponseFuture;
+use futures::{FutureExt, TryFutureExt, stream};
 use h2::{RecvStream, SendStream};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -34,6 +33,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::boundary::Boundary;
+use super::upload::Upload;
 use super::{
     Framing, HAS_END_MARK, IS_GZIP, Kind, Shape, Target, UNRESPONSIVE, claim, not_applied, outcome,
     take_announcement,
@@ -41,7 +41,7 @@ use super::{
 use crate::grpc::trailers;
 use crate::http::durable::sse::LIFETIME_MIN;
 use crate::http::{frames, sse};
-use crate::intake::{Intake, Unreceived};
+use crate::intake::Unreceived;
 use crate::web::media;
 
 /// The other cluster has this long to end a request whose token is no longer valid here.
@@ -96,11 +96,11 @@ impl Unsent {
 
 impl Relay {
     /// Dropping this future or the response cancels the request.
-    pub async fn start(self, request: OpenRequest, intake: Option<Intake>) -> Result<Response, ServiceError> {
+    pub async fn start(self, request: OpenRequest, upload: Upload) -> Result<Response, ServiceError> {
         let ((head, answered), (output, mut frames)) = (oneshot::channel(), mpsc::channel(1));
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             // The end of the channel alone would look like the end of the response.
-            if AssertUnwindSafe(self.run(request, intake, head, &output))
+            if AssertUnwindSafe(self.run(request, upload, head, &output))
                 .catch_unwind()
                 .await
                 .is_err()
@@ -129,23 +129,36 @@ impl Relay {
     async fn run(
         self,
         mut request: OpenRequest,
-        intake: Option<Intake>,
+        mut upload: Upload,
         head: oneshot::Sender<Head>,
         output: &Output,
     ) {
         let (mut head, mut cut) = (Some(head), None);
         let mut unsent = Unsent::default();
-        let mut ended = tokio::select! {
-            biased;
-            Err(error) = self.upload(intake, &mut request.body, &mut cut) => Err(error),
-            ended = self.download(&mut request.response, &request.stream, &mut head, &mut unsent, output) => ended,
-            error = self.revoked() => Err(error),
-            () = self.pool.unresponsive(&request.stream) => Err(self.lost(UNRESPONSIVE)),
+        let mut ended = loop {
+            let (stream, mut is_excluded) = (&request.stream, false);
+            let response =
+                (&mut request.response).inspect_err(|it| is_excluded = outcome::proves_not_applied(it));
+            let ended = tokio::select! {
+                biased;
+                Err(error) = self.upload(&mut upload, &mut request.body, &mut cut) => Err(error),
+                ended = self.download(response, stream, &mut head, &mut unsent, output) => ended,
+                error = self.revoked() => Err(error),
+                () = self.pool.unresponsive(stream) => Err(self.lost(UNRESPONSIVE)),
+            };
+            if ended.is_ok() {
+                request.stream.finish();
+            }
+            drop(request);
+            let Some((lane, again)) = upload.begin_retry().filter(|_| is_excluded) else {
+                break ended;
+            };
+            match Box::pin(self.pool.open(lane, again, !upload.has_body)).await {
+                Ok(opened) => request = opened,
+                Err(_) => break ended,
+            }
         };
-        if ended.is_ok() {
-            request.stream.finish();
-        }
-        drop(request);
+        drop(upload);
         if let Some(head) = head {
             let _ = head.send(Err(ended.expect_err("a response begins with its head")));
             return;
@@ -189,11 +202,13 @@ impl Relay {
     /// If it ends a session's input early, `cut` is what follows the last acknowledgement.
     async fn upload(
         &self,
-        intake: Option<Intake>,
+        upload: &mut Upload,
         to: &mut SendStream<Bytes>,
         cut: &mut Option<End>,
     ) -> Result<(), ServiceError> {
-        let Some(mut intake) = intake else { return Ok(()) };
+        if !upload.has_body {
+            return Ok(());
+        }
         let mut boundary = self
             .shape
             .framing
@@ -201,6 +216,12 @@ impl Relay {
             .map(Boundary::new);
         let (mut drained, mut stops) = (pin!(self.access.drained()), false);
         let mut has_sent = false;
+        while let Some(chunk) = upload.next_resent() {
+            has_sent = true;
+            if to.send_data(chunk, false).is_err() {
+                return Ok(());
+            }
+        }
         loop {
             if stops && !has_sent {
                 return Err(ServiceError::draining());
@@ -215,7 +236,7 @@ impl Relay {
                     stops = true;
                     continue;
                 }
-                chunk = intake.chunk(false) => chunk,
+                chunk = upload.chunk() => chunk,
             };
             let mut chunk = match chunk {
                 Ok(Some(chunk)) => chunk,
@@ -236,7 +257,7 @@ impl Relay {
                 chunk.truncate(boundary.advance(&chunk, stops));
             }
             let is_first = !std::mem::replace(&mut has_sent, true);
-            if self.send_chunk(chunk, is_first, to).await.is_none() {
+            if self.send_chunk(chunk, is_first, upload, to).await.is_none() {
                 return Ok(());
             }
         }
@@ -246,9 +267,17 @@ impl Relay {
 
     /// Queues the bytes at once while the budgets have room to spare. Bytes that waited in the client's connection
     /// instead would hold up its requests for other basins.
-    async fn send_chunk(&self, mut chunk: Bytes, is_first: bool, to: &mut SendStream<Bytes>) -> Option<()> {
+    async fn send_chunk(
+        &self,
+        mut chunk: Bytes,
+        is_first: bool,
+        upload: &mut Upload,
+        to: &mut SendStream<Bytes>,
+    ) -> Option<()> {
         if is_first && chunk.len() <= SEND_BUFFER_BYTES {
-            return to.send_data(Bytes::copy_from_slice(&chunk), false).ok();
+            return to
+                .send_data(upload.keep(Bytes::copy_from_slice(&chunk)), false)
+                .ok();
         }
         let size = Held::size_of(std::slice::from_ref(&chunk));
         let spare = |budget: &Budget| {
@@ -258,13 +287,10 @@ impl Relay {
         if let Some((of_cluster, of_node)) =
             spare(&self.pool.budget).zip(spare(&self.access.memory().requests))
         {
-            return to
-                .send_data(
-                    of_cluster.attach(of_node.attach(Bytes::copy_from_slice(&chunk))),
-                    false,
-                )
-                .ok();
+            let counted = of_cluster.attach(of_node.attach(Bytes::copy_from_slice(&chunk)));
+            return to.send_data(upload.keep(counted), false).ok();
         }
+        upload.give_up_retry();
         while !chunk.is_empty() {
             to.reserve_capacity(chunk.len());
             while to.capacity() == 0 {
@@ -278,7 +304,7 @@ impl Relay {
 
     async fn download(
         &self,
-        response: &mut ResponseFuture,
+        response: impl Future<Output = Result<Response<RecvStream>, h2::Error>>,
         stream: &Stream,
         head: &mut Option<oneshot::Sender<Head>>,
         unsent: &mut Unsent,
