@@ -1,4 +1,4 @@
-//! Bounds the CPU time of a node's gzip compression, which costs many times more than the rest of a read. Every protocol
+//! Bounds the CPU time of a node's compression, which costs many times more than the rest of a read. Every protocol
 //! sends what exceeds it uncompressed.
 
 use std::sync::Arc;
@@ -10,20 +10,25 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// For each of the runtime's threads. The slowest content then takes about a fifth of their time.
-const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
+/// For each of the runtime's threads. The slowest content then takes about a fifth of their time. Zstd gets twice as much.
+const GZIP_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 /// So much of that rate can be used at once.
 const BURST: Duration = Duration::from_secs(1);
 
 /// Clones share it.
 #[derive(Clone, Default)]
-pub struct GzipBudget {
+pub struct CompressionBudget {
     paid_until: Arc<Mutex<Option<Instant>>>,
 }
 
-impl GzipBudget {
-    pub fn try_take(&self, bytes: usize) -> bool {
-        let rate = BYTES_PER_SECOND * Handle::current().metrics().num_workers() as f64;
+impl CompressionBudget {
+    pub fn try_take(&self, coding: Compression, bytes: usize) -> bool {
+        let per_thread = match coding {
+            Compression::None => return true,
+            Compression::Gzip => GZIP_BYTES_PER_SECOND,
+            Compression::Zstd => 2.0 * GZIP_BYTES_PER_SECOND,
+        };
+        let rate = per_thread * Handle::current().metrics().num_workers() as f64;
         let (now, mut paid_until) = (Instant::now(), self.paid_until.lock());
         let from = paid_until.map_or(now, |it| it.max(now));
         let has_room = from < now + BURST;
@@ -34,7 +39,7 @@ impl GzipBudget {
     }
 
     pub fn limit(&self, wanted: Compression) -> BudgetedCompression {
-        let budget = (wanted == Compression::Gzip).then(|| self.clone());
+        let budget = (wanted != Compression::None).then(|| self.clone());
         BudgetedCompression { wanted, budget }
     }
 }
@@ -43,14 +48,16 @@ impl GzipBudget {
 #[derive(Clone)]
 pub struct BudgetedCompression {
     pub wanted: Compression,
-    budget: Option<GzipBudget>,
+    budget: Option<CompressionBudget>,
 }
 
 impl BudgetedCompression {
     /// The compression for a message of this length, which it charges.
     pub fn take(&self, len: usize) -> Compression {
         match &self.budget {
-            Some(budget) if len >= S2S_COMPRESS_MIN && !budget.try_take(len) => Compression::None,
+            Some(budget) if len >= S2S_COMPRESS_MIN && !budget.try_take(self.wanted, len) => {
+                Compression::None
+            }
             _ => self.wanted,
         }
     }

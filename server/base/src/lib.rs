@@ -2,12 +2,12 @@
 
 pub mod cgroup;
 pub mod clock;
+pub mod compression_budget;
 pub mod config;
 pub mod deadline;
 pub mod deletions;
 pub mod env;
 pub mod error;
-pub mod gzip_budget;
 pub mod lifecycle;
 pub mod limits;
 pub mod memory;

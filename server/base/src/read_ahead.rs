@@ -4,21 +4,27 @@
 //!  plan: parts, found one by one ─► under way, as many as window and node have room for ─► taken in order
 //! ```
 //!
-//! - The part that is due is always fetched. Those behind it are fetched only while there is room on the node, and
-//!   nobody waits for that room: a reader that stands still holds up nobody.
+//! - The part that is due is always fetched. Those behind it are fetched only while the client's share of the node's
+//!   budget has room. Nobody waits for that room, so a stalled reader holds up nobody.
 //! - A failure to find the next part is kept until everything before it was taken.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesOrdered, Peekable, StreamExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
+
+use crate::memory::{Account, Budget, Lease};
 
 /// Fetches of one reader at a time, however light they are.
 const PARTS_MAX: usize = 64;
+
+/// What all readers of a node may have fetched ahead.
+pub fn budget(bytes: usize) -> Budget {
+    Budget::new("read-ahead", bytes, Duration::ZERO)
+}
 
 /// Something that one fetch brings.
 pub trait Part {
@@ -69,22 +75,21 @@ pub struct ReadAhead<P, T, E> {
     window: Window,
     /// See [`Window::grown_at_first`]; 0 until the reader has to wait.
     grown: u32,
-    /// Bytes that all readers of the node may have ahead.
-    room: Arc<Semaphore>,
+    room: Account,
 }
 
 struct Fetched<T> {
     part: T,
     weight: u32,
     /// Held until the part is taken.
-    _room: Option<OwnedSemaphorePermit>,
+    _room: Option<Lease>,
 }
 
 impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
     pub fn new(
         plan: BoxStream<'static, Result<P, E>>,
         window: Window,
-        room: Arc<Semaphore>,
+        room: Account,
         fetch: impl Fn(P, Need) -> BoxFuture<'static, T> + Send + 'static,
     ) -> Self {
         Self {
@@ -179,7 +184,7 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
         true
     }
 
-    fn start(&mut self, part: P, room: Option<OwnedSemaphorePermit>) {
+    fn start(&mut self, part: P, room: Option<Lease>) {
         let weight = part.weight();
         self.weight += weight;
         let need = Need(room.is_some().then(CancellationToken::new));
@@ -197,19 +202,20 @@ impl<P: Part, T: Send + 'static, E> ReadAhead<P, T, E> {
 }
 
 /// Room for a part that is not due yet. With `None` it is fetched when it is.
-fn room_for(part: &impl Part, room: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-    let bytes = u32::try_from(part.bytes()).ok()?;
-    room.clone().try_acquire_many_owned(bytes).ok()
+fn room_for(part: &impl Part, room: &Account) -> Option<Lease> {
+    room.try_lease_for_family(part.bytes().try_into().ok()?)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
     use futures::stream;
     use tokio::task::yield_now;
 
     use super::*;
+    use crate::memory::Client;
 
     const PARTS: u64 = 100;
 
@@ -240,7 +246,7 @@ mod tests {
             };
             fetched.boxed()
         };
-        let room = Arc::new(Semaphore::new(room));
+        let room = budget(room).of(Client::Local);
         let mut parts = ReadAhead::new(stream::iter(plan).boxed(), window, room, fetch);
         for n in 0..PARTS {
             assert_eq!(parts.next().await, Ok(Some(n)), "in order");

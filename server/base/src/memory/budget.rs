@@ -100,6 +100,7 @@ enum Rule {
     InTurn,
     Ahead,
     Briefly,
+    Family,
 }
 
 impl Rule {
@@ -198,6 +199,12 @@ impl Account {
         self.budget.0.refusals.inc();
     }
 
+    /// A lease that only the share of the client's family limits, so that a single tenant can use most of the budget.
+    pub fn try_lease_for_family(&self, bytes: usize) -> Option<Lease> {
+        let mut lease = self.lease();
+        lease.try_by(Rule::Family, bytes).then_some(lease)
+    }
+
     /// A lease for bytes that exist already, and so cannot wait.
     pub fn lease_now(&self, bytes: usize) -> Result<Lease, ServiceError> {
         let mut lease = self.lease();
@@ -212,6 +219,10 @@ impl Account {
 impl Lease {
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub fn client(&self) -> Client {
+        self.account.client
     }
 
     /// Whether it neither holds bytes nor waits for any.
@@ -366,6 +377,8 @@ impl State {
             Rule::InTurn => fits(left),
             Rule::Ahead => fits(left + left / 8),
             Rule::Briefly => left >= self.size / 3,
+            // The last lease may exceed the share, or a small budget would have room for only one.
+            Rule::Family => of_family <= self.free.saturating_mul(FAMILY_SHARE),
         }
     }
 

@@ -26,14 +26,14 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_api::position::SeqNum;
 use millrace_api::read::Seek;
+use millrace_server_base::memory::{Budget, Client};
 use millrace_server_base::metrics::{Counter, Registry};
-use millrace_server_base::read_ahead::{Part, ReadAhead, Window};
+use millrace_server_base::read_ahead::{self, Part, ReadAhead, Window};
 use millrace_server_base::traces::{FROM, KEY, Span, Trace};
 use millrace_wal::joined;
 use millrace_wal::{ChunkId, Footer, FooterEntry, Frame, FrameHeader, FrameKind, Wal};
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
-use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::zone::InZone;
@@ -73,6 +73,8 @@ pub struct ChunkRange {
     /// Behind the last record wanted.
     pub end: SeqNum,
     pub log: Arc<ChunkLog>,
+    /// Whose share of the read-ahead it uses.
+    pub client: Client,
     /// What the read is a part of, if it is traced.
     pub trace: Option<Trace>,
 }
@@ -94,7 +96,7 @@ pub struct ChunkReader {
     /// Frames that passed their checks.
     pieces: Cache<PieceKey, Fetched>,
     /// Bytes that all readers together may hold beyond the piece that each of them takes next.
-    ahead: Arc<Semaphore>,
+    ahead: Budget,
     /// `None` on a standalone node and on a dedicated cache.
     zone: Option<InZone>,
     stats: ChunkCacheStats,
@@ -196,7 +198,7 @@ impl ChunkReader {
             wals,
             footers,
             pieces,
-            ahead: Arc::new(Semaphore::new(read_ahead_bytes)),
+            ahead: read_ahead::budget(read_ahead_bytes),
             zone: None,
             stats: ChunkCacheStats::default(),
         }
@@ -219,7 +221,7 @@ impl ChunkReader {
         let pieces = walk
             .map_ok(|pieces| stream::iter(pieces.into_iter().map(Ok::<_, ReadError>)))
             .try_flatten();
-        let room = self.ahead.clone();
+        let room = self.ahead.of(wanted.client);
         let fetch = move |piece, _| self.clone().fetch(piece).boxed();
         let ahead = ReadAhead::new(pieces.boxed(), WINDOW, room, fetch);
         let fetched = stream::try_unfold(ahead, async |mut ahead| {

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use millrace_api::grpc::ReadResponse;
 use millrace_api::s2s::Compression;
 use millrace_api::s2s::encode::compress;
-use millrace_server_base::gzip_budget::BudgetedCompression;
+use millrace_server_base::compression_budget::BudgetedCompression;
 use millrace_server_base::rpc::framing::{COMPRESSED, HEAD_LEN, put_head};
 use millrace_server_base::rpc::reply::read_chunks;
 

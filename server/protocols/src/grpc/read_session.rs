@@ -8,8 +8,8 @@ use millrace_api::error::ErrorCode;
 use millrace_api::grpc::{HISTORY_TAG_KEY, ReadResponse};
 use millrace_api::position::SeqNum;
 use millrace_api::s2s::Compression;
+use millrace_server_base::compression_budget::BudgetedCompression;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::gzip_budget::BudgetedCompression;
 use millrace_server_base::rpc::error::status;
 use millrace_server_base::rpc::reply;
 use millrace_server_service::access::Access;
@@ -23,7 +23,7 @@ use super::compression;
 pub(super) fn reply(frontend: Access, session: Box<ReadSession>, compression: Compression) -> Response {
     let tag = session.tags().own;
     let mut reply = reply::stream(move |output| async move {
-        let messages = Messages(frontend.gzip_budget().limit(compression));
+        let messages = Messages(frontend.compression_budget().limit(compression));
         let failed = read::run(&frontend, session, &output, messages).await?;
         Ok(failed.map_or(Ok(()), |error| Err(status(&error))))
     });
@@ -92,14 +92,14 @@ fn message(event: ReadEvent) -> ReadResponse {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::StreamId;
-    use millrace_server_base::gzip_budget::GzipBudget;
+    use millrace_server_base::compression_budget::CompressionBudget;
     use millrace_server_service::operations::types::RecordBatch;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn batches_beyond_the_gzip_budget_are_sent_uncompressed() {
-        let mut encoder = Messages(GzipBudget::default().limit(Compression::Gzip));
+    async fn batches_beyond_the_compression_budget_are_sent_uncompressed() {
+        let mut encoder = Messages(CompressionBudget::default().limit(Compression::Gzip));
         let is_compressed = |_: &u8| {
             let batch = RecordBatch {
                 parts: vec![vec![0; 1 << 20].into()],

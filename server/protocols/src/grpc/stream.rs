@@ -88,7 +88,7 @@ async fn read(request: Request) -> Reply {
     let (access, basin, stream, request) = begin_read(request).await?;
     let mut memory = access.read_memory(Rendering::Protobuf);
     let batch = access.read(&basin, &stream, request, &mut memory).await?;
-    let budgeted = access.gzip_budget().limit(compression);
+    let budgeted = access.compression_budget().limit(compression);
     let mut chunks = compression::records(&budgeted, ReadResponse::new(batch.parts, batch.tail));
     memory.until_sent(&mut chunks);
     Ok(compression::declared(compression, reply::chunks(chunks)))

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use millrace_api::s2s::Compression;
+use millrace_server_base::compression_budget::BudgetedCompression;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::gzip_budget::BudgetedCompression;
 use millrace_server_base::rpc::output::{Broken, Output};
 use millrace_server_service::access::Access;
 use millrace_server_service::operations::types::ReadEvent;
@@ -42,7 +42,7 @@ pub(super) async fn run(
     compression: Compression,
     output: Output,
 ) -> Result<(), Broken> {
-    let frames = Frames(frontend.gzip_budget().limit(compression));
+    let frames = Frames(frontend.compression_budget().limit(compression));
     match read::run(&frontend, session, &output, frames).await? {
         None => Ok(()),
         Some(error) => {
@@ -54,14 +54,14 @@ pub(super) async fn run(
 
 #[cfg(test)]
 mod tests {
-    use millrace_server_base::gzip_budget::GzipBudget;
+    use millrace_server_base::compression_budget::CompressionBudget;
     use millrace_server_service::operations::types::RecordBatch;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn batches_beyond_the_gzip_budget_are_sent_uncompressed() {
-        let mut encoder = Frames(GzipBudget::default().limit(Compression::Gzip));
+    async fn batches_beyond_the_compression_budget_are_sent_uncompressed() {
+        let mut encoder = Frames(CompressionBudget::default().limit(Compression::Gzip));
         let is_compressed = |_: &u8| {
             let batch = RecordBatch {
                 parts: vec![vec![0; 1 << 20].into()],

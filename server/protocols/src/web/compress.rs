@@ -21,7 +21,7 @@ use http_body_util::BodyExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::s2s::Compression as Coding;
 use millrace_api::s2s::encode::compress;
-use millrace_server_base::gzip_budget::{BudgetedCompression, GzipBudget};
+use millrace_server_base::compression_budget::{BudgetedCompression, CompressionBudget};
 use millrace_server_base::memory::Held;
 use tower::{Layer, Service};
 use tower_http::CompressionLevel;
@@ -48,7 +48,7 @@ impl Predicate for WithinBudget {
     }
 }
 
-/// Gzip wherever the library may choose it. It prefers zstd unless the offers have weights.
+/// The most expensive coding that the library may choose. It prefers zstd unless the offers have weights.
 fn charged_as(headers: &HeaderMap) -> Coding {
     let offers = |text: &[u8]| {
         let mut lines = headers.get_all(header::ACCEPT_ENCODING).iter();
@@ -60,6 +60,8 @@ fn charged_as(headers: &HeaderMap) -> Coding {
     };
     if offers(b"gzip") && (offers(b";") || accepted(headers) != Coding::Zstd) {
         Coding::Gzip
+    } else if offers(b"zstd") {
+        Coding::Zstd
     } else {
         Coding::None
     }
@@ -94,7 +96,7 @@ pub fn yaml_file(text: &'static str) -> MethodRouter {
 
 /// Wraps a service in [`Compress`].
 #[derive(Clone)]
-pub(super) struct CompressLayer(pub GzipBudget);
+pub(super) struct CompressLayer(pub CompressionBudget);
 
 impl<S> Layer<S> for CompressLayer {
     type Service = Compress<S>;
@@ -106,7 +108,7 @@ impl<S> Layer<S> for CompressLayer {
 
 /// Compresses the replies of a service, except those of sessions.
 #[derive(Clone)]
-pub(super) struct Compress<S>(S, GzipBudget);
+pub(super) struct Compress<S>(S, CompressionBudget);
 
 impl<S> Service<Request> for Compress<S>
 where
@@ -181,20 +183,21 @@ mod tests {
     use crate::web::reply;
 
     #[tokio::test(start_paused = true)]
-    async fn replies_beyond_the_gzip_budget_are_sent_uncompressed() {
+    async fn replies_beyond_the_compression_budget_are_sent_uncompressed() {
         let list = || future::ready(reply::parts(media::JSON, vec![vec![b' '; 1 << 19].into(); 2]));
-        let router: Router = Router::new()
-            .route("/", get(list))
-            .layer(CompressLayer(GzipBudget::default()));
         for (offers, expected) in [
             ("identity", 0),
-            ("gzip, zstd", 10),
+            ("gzip, zstd", 16),
+            ("zstd;q=0.5", 16),
             ("gzip", 8),
-            ("x-gzip", 0),
-            ("gzip, zstd;q=0.1", 0),
+            ("x-gzip", 8),
+            ("gzip, zstd;q=0.1", 8),
         ] {
+            let router: Router = Router::new()
+                .route("/", get(list))
+                .layer(CompressLayer(CompressionBudget::default()));
             let mut compressed = 0;
-            for _ in 0..10 {
+            for _ in 0..20 {
                 let request = http::Request::get("/").header(header::ACCEPT_ENCODING, offers);
                 let response = router.clone().oneshot(request.body(Body::empty()).unwrap()).await;
                 compressed += response
@@ -215,7 +218,7 @@ mod tests {
         let list = move || future::ready(reply::counted(&account, media::JSON, vec![b' '; 100_000]).unwrap());
         let router: Router = Router::new()
             .route("/", get(list))
-            .layer(CompressLayer(GzipBudget::default()));
+            .layer(CompressLayer(CompressionBudget::default()));
         let request = http::Request::get("/").header(header::ACCEPT_ENCODING, "zstd");
         let response = router
             .oneshot(request.body(Body::empty()).unwrap())

@@ -96,7 +96,7 @@ pub fn router(
         option_layer(cors::layer(options.cors)),
         option_layer(gateway),
         MapResponseLayer::new(reply::uncached),
-        CompressLayer(frontend.gzip_budget.clone()),
+        CompressLayer(frontend.compression_budget.clone()),
         layer_fn(WithCutoff),
     );
     let mut routes = routes.merge(operate);

@@ -30,13 +30,13 @@ use millrace_api::read::{ReadLimits, Seek};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 use millrace_metadata::query::ManifestRecord;
 use millrace_raft::error::MetaError;
-use millrace_server_base::read_ahead::{Need, ReadAhead, Window};
+use millrace_server_base::memory::{Budget, Client};
+use millrace_server_base::read_ahead::{self, Need, ReadAhead, Window};
 use millrace_server_base::traces::{FROM, KEY, Trace};
 use millrace_wal::joined;
 use millrace_wal::segment::{MANIFEST_LEN_MAX, Manifest};
 use millrace_wal::{Frame, FrameHeader, StoreError};
 use plan::{PAGE_WEIGHT, Plan, Unit};
-use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::{PageCache, PageError};
@@ -98,6 +98,8 @@ pub struct SegmentRange {
     /// Where the reader will probably stop. Small runs beyond that are not fetched ahead.
     pub limits: ReadLimits,
     pub source: Arc<dyn SegmentSource>,
+    /// Whose share of the read-ahead it uses.
+    pub client: Client,
     /// What the read is a part of, if it is traced.
     pub trace: Option<Trace>,
 }
@@ -177,7 +179,7 @@ pub struct Fetch {
 pub struct SegmentReader {
     pages: Arc<PageCache>,
     /// Bytes that all readers together may hold beyond what each of them takes next.
-    ahead: Arc<Semaphore>,
+    ahead: Budget,
 }
 
 impl SegmentReader {
@@ -185,7 +187,7 @@ impl SegmentReader {
     pub fn new(pages: Arc<PageCache>, read_ahead_bytes: usize) -> Self {
         Self {
             pages,
-            ahead: Arc::new(Semaphore::new(read_ahead_bytes.min(Semaphore::MAX_PERMITS))),
+            ahead: read_ahead::budget(read_ahead_bytes),
         }
     }
 
@@ -196,7 +198,7 @@ impl SegmentReader {
     /// Nothing is fetched unless the stream is polled. Nothing follows after an error.
     pub fn frames(self: Arc<Self>, range: SegmentRange) -> BoxStream<'static, Result<Fetch, ReadError>> {
         let plan = Plan::new(range.clone(), self.pages.clone());
-        let (reader, room, trace) = (self.clone(), self.ahead.clone(), range.trace.clone());
+        let (reader, room, trace) = (self.clone(), self.ahead.of(range.client), range.trace.clone());
         let fetch = move |unit, need| reader.fetch(unit, need, trace.as_ref());
         let walk = Walk {
             assembler: Assembler::new(range.clone()),

@@ -4,8 +4,8 @@
 
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_server_base::compression_budget::CompressionBudget;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::gzip_budget::GzipBudget;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::{Limited, StorageRoom};
 use millrace_server_base::memory::{Account, Client, Memory};
@@ -91,8 +91,8 @@ impl Access {
         self.frontend.memory()
     }
 
-    pub fn gzip_budget(&self) -> &GzipBudget {
-        &self.frontend.gzip_budget
+    pub fn compression_budget(&self) -> &CompressionBudget {
+        &self.frontend.compression_budget
     }
 
     /// The caller's share of the memory for responses.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use millrace_api::access::Operation;
+use millrace_server_base::compression_budget::CompressionBudget;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::gzip_budget::GzipBudget;
 use millrace_server_base::memory::Memory;
 use millrace_server_base::traces::TraceParent;
 
@@ -31,8 +31,8 @@ impl Entrance {
         self.frontend.memory()
     }
 
-    pub fn gzip_budget(&self) -> &GzipBudget {
-        &self.frontend.gzip_budget
+    pub fn compression_budget(&self) -> &CompressionBudget {
+        &self.frontend.compression_budget
     }
 
     /// Checks the request's token. `operation` is that of the route, for the metrics and the audit log.

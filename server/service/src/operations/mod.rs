@@ -48,11 +48,11 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, LocationName, StreamName};
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
+use millrace_server_base::compression_budget::CompressionBudget;
 use millrace_server_base::config::AppendLimits;
 use millrace_server_base::deletions::Deletions;
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::gzip_budget::GzipBudget;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::memory::Memory;
@@ -124,7 +124,7 @@ pub struct Frontend {
     pub(crate) queue_inbox: Arc<QueueInbox>,
     deadline_locks: Mutex<expiry::DeadlineLocks>,
     pub deletions: Deletions,
-    pub gzip_budget: GzipBudget,
+    pub compression_budget: CompressionBudget,
     idle_writers: durable::IdleWriters,
     early_flushes: Mutex<flushes::EarlyFlushes>,
 }
@@ -152,7 +152,7 @@ impl Frontend {
             },
             metadata,
             queue_inbox: Arc::default(),
-            gzip_budget: GzipBudget::default(),
+            compression_budget: CompressionBudget::default(),
             deadline_locks: Default::default(),
             deletions: Deletions::default(),
             idle_writers: Default::default(),

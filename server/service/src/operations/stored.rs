@@ -17,6 +17,7 @@ use millrace_api::read::{ReadLimits, Seek};
 use millrace_metadata::query::{ChainLink, ManifestRecord, PackedSegment, SegmentRow};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_server_base::memory::Client;
 use millrace_server_base::traces::Trace;
 use millrace_server_channel::chunk_reader::{self, ChunkRange};
 use millrace_server_channel::message::ReadView;
@@ -113,7 +114,7 @@ impl Frontend {
         view: ReadView,
         end: SeqNum,
         known_at: u64,
-        trace: Option<Trace>,
+        (client, trace): (Client, Option<Trace>),
     ) -> Stored {
         let (frontend, meta, reader) = (self.clone(), self.meta.clone(), self.segments.clone());
         let frames = async move {
@@ -129,6 +130,7 @@ impl Frontend {
                     reader: reader.clone(),
                     trace: trace.clone(),
                 }),
+                client,
                 trace,
             };
             Ok(reader.frames(range).map_err(Unread::from))

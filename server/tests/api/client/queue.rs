@@ -153,9 +153,12 @@ async fn work_with_one_hung_response(is_ack: bool) {
     const LEASE: Duration = Duration::from_secs(9);
     static HANGS_NEXT: AtomicBool = AtomicBool::new(false);
     let node = Running::in_memory(env(), |_| {}).await;
-    let builder = delaying_responses(&node, || match HANGS_NEXT.swap(false, SeqCst) {
-        true => Duration::MAX,
-        false => Duration::ZERO,
+    let builder = delaying_responses(&node, || {
+        if HANGS_NEXT.swap(false, SeqCst) {
+            Duration::MAX
+        } else {
+            Duration::ZERO
+        }
     });
     let (_, queue) = queue_through(&builder.build().unwrap(), &["x"]).await;
     let (stop, finished_at) = (CancellationToken::new(), Cell::new(None));

@@ -1,6 +1,7 @@
-//! All of a node's protocols and requests share one budget for gzip.
+//! All of a node's protocols and requests share one budget for compression.
 
 use millrace_api::grpc::{ReadRequest, read_request::Start};
+use millrace_api::s2s::Compression;
 use prost::Message;
 use reqwest::Method;
 
@@ -13,11 +14,11 @@ const LEN: usize = 30_000;
 
 /// Reads the stream `s` in each way that can compress.
 async fn response_lengths(api: &Api) -> Vec<usize> {
-    let read = || {
+    let read = |coding| {
         let request = api.request(Method::GET, "/streams/s/records?seq_num=0&count=1");
-        request.header(GZIP.0, GZIP.1)
+        request.header("accept-encoding", coding)
     };
-    let grpc = |method: &str| {
+    let grpc = |method: &str, coding| {
         let message = ReadRequest {
             basin: api.basin.clone(),
             stream: "s".into(),
@@ -29,18 +30,25 @@ async fn response_lengths(api: &Api) -> Vec<usize> {
         let url = api.base.replace("/v1", "/millrace.v1.StreamService/") + method;
         (api.h2().client.post(url))
             .header("content-type", "application/grpc")
-            .header("grpc-encoding", "gzip")
+            .header("grpc-encoding", coding)
             .body([&head, &message.encode_to_vec()[..]].concat())
     };
-    let replies = [
-        Reply::of(read()).await,
-        Reply::of(read().header("content-type", "s2s/proto")).await,
-        Reply::of(grpc("Read")).await,
-        Reply::of(grpc("ReadSession")).await,
-        send(api, "GET s", &[GZIP], "").await,
-        send(api, "GET long", &[GZIP], "").await,
-    ];
-    replies.map(|it| it.expect(200).body.len()).into()
+    let mut replies = Vec::new();
+    for coding in ["gzip", "zstd"] {
+        let session = read(coding).header("content-type", "s2s/proto");
+        for request in [
+            read(coding),
+            session,
+            grpc("Read", coding),
+            grpc("ReadSession", coding),
+        ] {
+            replies.push(Reply::of(request).await);
+        }
+    }
+    for line in ["GET s", "GET long"] {
+        replies.push(send(api, line, &[GZIP], "").await);
+    }
+    replies.into_iter().map(|it| it.expect(200).body.len()).collect()
 }
 
 #[tokio::test]
@@ -60,7 +68,11 @@ async fn no_protocol_compresses_once_the_nodes_budget_is_used_up() {
 
     let lengths = response_lengths(&api).await;
     assert!(lengths.iter().all(|it| *it < LEN / 10), "{lengths:?}");
-    assert!(node.frontend.gzip_budget.try_take(1 << 40));
+    assert!(
+        node.frontend
+            .compression_budget
+            .try_take(Compression::Gzip, 1 << 40)
+    );
     let lengths = response_lengths(&api).await;
     assert!(lengths.iter().all(|it| *it >= LEN), "{lengths:?}");
     node.stop().await;

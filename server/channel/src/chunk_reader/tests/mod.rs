@@ -120,6 +120,7 @@ impl Chunks {
             floor: 0,
             end,
             log: Arc::new(log),
+            client: Client::Local,
             trace: None,
         }
     }
@@ -258,11 +259,11 @@ async fn what_readers_fetched_ahead_is_given_back() {
     for _ in 0..3 {
         let mut dropped = chunks.frames(8);
         dropped.next().await.unwrap().unwrap();
-        assert!(chunks.reader.ahead.available_permits() < 4000, "it reads ahead");
+        assert!(chunks.reader.ahead.used() > 0, "it reads ahead");
         drop(dropped);
-        assert_eq!(chunks.reader.ahead.available_permits(), 4000);
+        assert_eq!(chunks.reader.ahead.used(), 0);
         assert_eq!(chunks.read(8).await.unwrap(), ours(0..8));
-        assert_eq!(chunks.reader.ahead.available_permits(), 4000);
+        assert_eq!(chunks.reader.ahead.used(), 0);
     }
 }
 

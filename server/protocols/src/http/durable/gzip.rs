@@ -7,7 +7,7 @@ use axum::http::header;
 use axum::http::request::Parts;
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use millrace_api::s2s::Compression as Coding;
-use millrace_server_base::gzip_budget::GzipBudget;
+use millrace_server_base::compression_budget::CompressionBudget;
 
 use crate::forward::Envelope;
 
@@ -31,13 +31,13 @@ pub(crate) fn is_accepted(request: &Parts) -> bool {
 }
 
 pub(super) struct Gzip {
-    budget: GzipBudget,
+    budget: CompressionBudget,
     /// `None` before the first page.
     checksum: Option<Crc>,
 }
 
 impl Gzip {
-    pub fn within(budget: &GzipBudget) -> Self {
+    pub fn within(budget: &CompressionBudget) -> Self {
         Self {
             budget: budget.clone(),
             checksum: None,
@@ -52,7 +52,7 @@ impl Gzip {
             Crc::new()
         });
         checksum.update(page);
-        if page.len() > COMPRESS_ABOVE && self.budget.try_take(page.len()) {
+        if page.len() > COMPRESS_ABOVE && self.budget.try_take(Coding::Gzip, page.len()) {
             deflate(page, is_last, &mut out);
         } else {
             store(page, is_last, &mut out);
@@ -113,7 +113,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pages_beyond_the_budget_are_stored_until_time_has_passed() {
-        let (mut gzip, page) = (Gzip::within(&GzipBudget::default()), vec![b'x'; 1 << 20]);
+        let (mut gzip, page) = (Gzip::within(&CompressionBudget::default()), vec![b'x'; 1 << 20]);
         let mut pages = Vec::from_iter((0..10).map(|_| gzip.encode(&page, false)));
         tokio::time::advance(Duration::from_millis(125)).await;
         pages.extend([false, true].map(|is_last| gzip.encode(&page, is_last)));
@@ -130,8 +130,11 @@ mod tests {
     async fn any_pages_decode_as_one_stream_that_is_complete_only_with_the_last() {
         let mut rng = SmallRng::seed_from_u64(1);
         for _ in 0..40 {
-            let (mut gzip, mut plain, mut sent) =
-                (Gzip::within(&GzipBudget::default()), Vec::new(), Vec::new());
+            let (mut gzip, mut plain, mut sent) = (
+                Gzip::within(&CompressionBudget::default()),
+                Vec::new(),
+                Vec::new(),
+            );
             for left in (0..rng.random_range(1..6)).rev() {
                 let len = [0, 1, COMPRESS_ABOVE, COMPRESS_ABOVE + 1, 9000, 130_000][rng.random_range(0..6)];
                 let highest = [0, 3, 255][rng.random_range(0..3)];

@@ -160,7 +160,7 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
         content = Content::of(&reader);
     } else if may_compress(request, &reader) {
         declare_gzip(&mut response);
-        gzip = Some(Gzip::within(request.app.entrance.gzip_budget()));
+        gzip = Some(Gzip::within(request.app.entrance.compression_budget()));
     }
     let mut encode = move |reader: &mut Reader, chunk: Vec<u8>, is_last| {
         reader.until_sent(match &mut gzip {
@@ -242,7 +242,7 @@ fn encode_whole(
     mut body: Vec<u8>,
 ) -> Vec<u8> {
     if body.len() > COMPRESS_ABOVE && may_compress(request, reader) {
-        let compressed = Gzip::within(request.app.entrance.gzip_budget()).encode(&body, true);
+        let compressed = Gzip::within(request.app.entrance.compression_budget()).encode(&body, true);
         if compressed.len() < body.len() {
             declare_gzip(response);
             body = compressed;

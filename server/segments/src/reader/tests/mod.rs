@@ -160,6 +160,7 @@ impl Segments {
             end,
             limits: ReadLimits::default(),
             source: self.source.clone(),
+            client: Client::Local,
             trace: None,
         }
     }
@@ -630,11 +631,11 @@ async fn what_readers_fetched_ahead_is_given_back() {
     for _ in 0..3 {
         dropped.next().await.unwrap().unwrap();
     }
-    assert!(ahead.available_permits() < room, "it reads ahead");
+    assert!(ahead.used() > 0, "it reads ahead");
     // Another reader goes on while the first one stands still.
     segments.assert_all(&segments.read_all().await.unwrap());
     drop(dropped);
-    assert_eq!(ahead.available_permits(), room);
+    assert_eq!(ahead.used(), 0);
 }
 
 /// Whatever the point at which the first reader is left alone.

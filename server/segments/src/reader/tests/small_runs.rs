@@ -54,12 +54,30 @@ async fn runs_beyond_the_limits_are_fetched_only_if_the_reader_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_tenants_stalled_readers_leave_read_ahead_for_another() {
+    let segments = conversation(8, MIB).await;
+    let frames = |client| {
+        let range = segments.range(Seek::SeqNum(0), 0, segments.end());
+        segments.reader.clone().frames(SegmentRange { client, ..range })
+    };
+    let mut stalled = Vec::from_iter((0..20).map(|token| frames(Client::Issued { issuer: 1, token })));
+    for reader in &mut stalled {
+        reader.next().await.unwrap().unwrap();
+    }
+    let held = segments.reader.ahead.used();
+    assert!(held > MIB / 2, "{held}");
+    let mut other = frames(Client::Token(2));
+    other.next().await.unwrap().unwrap();
+    assert!(segments.reader.ahead.used() > held + 5 * 15_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_window_and_the_nodes_room_bound_the_requests_of_a_reader() {
     for (room, most) in [(64 * MIB, 64), (100_000, 4), (0, 1)] {
         let segments = conversation(if most > 4 { 150 } else { 8 }, room).await;
         segments.assert_all(&segments.read_all().await.unwrap());
         assert_eq!(segments.store.most_at_once(), most);
-        assert_eq!(segments.reader.ahead.available_permits(), room);
+        assert_eq!(segments.reader.ahead.used(), 0);
     }
 }
 

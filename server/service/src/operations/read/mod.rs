@@ -390,14 +390,20 @@ impl ReadSession {
                     floor: view.trim,
                     end,
                     log,
+                    client: self.client(),
                     trace: self.trace.clone(),
                 }));
             }
             ReadReply::Segments { end, known_at, view } => {
                 let (stream, wanted) = (self.resolved.stream, (seek, self.remaining.limits()));
-                let stored =
-                    self.frontend
-                        .in_segments(stream, wanted, view, end, known_at, self.trace.clone());
+                let stored = self.frontend.in_segments(
+                    stream,
+                    wanted,
+                    view,
+                    end,
+                    known_at,
+                    (self.client(), self.trace.clone()),
+                );
                 self.source = Source::Stored(stored);
             }
             ReadReply::AtTail { .. } => {}

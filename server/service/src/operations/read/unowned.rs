@@ -35,9 +35,14 @@ impl ReadSession {
         };
         self.look_at(view);
         let wanted = (self.seek, self.remaining.limits());
-        let stored = self
-            .frontend
-            .in_segments(stream, wanted, view, flushed.seq_num, 0, self.trace.clone());
+        let stored = self.frontend.in_segments(
+            stream,
+            wanted,
+            view,
+            flushed.seq_num,
+            0,
+            (self.client(), self.trace.clone()),
+        );
         self.source = Source::Stored(stored.without_last());
         self.search = None;
         true
