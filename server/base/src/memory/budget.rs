@@ -221,10 +221,6 @@ impl Lease {
         self.bytes
     }
 
-    pub fn client(&self) -> Client {
-        self.account.client
-    }
-
     /// Whether it neither holds bytes nor waits for any.
     pub fn is_idle(&self) -> bool {
         self.bytes == 0 && self.asked.is_none()

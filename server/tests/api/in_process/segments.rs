@@ -17,7 +17,7 @@ use millrace_wal::format::decode_chunk;
 use millrace_wal::{FrameKind, StoreError};
 use tokio::time::sleep;
 
-use crate::cell::{Running, decode, eventually, stream, with_faults};
+use crate::cell::{Running, decode, eventually, from_start, internal, stream, with_faults};
 
 /// Flushes at once, and keeps nothing for long.
 pub fn hasty(settings: &mut Settings) {
@@ -508,5 +508,50 @@ async fn a_reader_sees_every_record_once_while_segments_are_merged_and_deleted()
     for name in &names {
         assert_eq!(read_slowly(&node, name).await.len() as u64, RECORDS);
     }
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_client_leaves_read_ahead_for_another_clients_replay() {
+    const LATENCY: Duration = Duration::from_millis(100);
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let settings = |it: &mut Settings| {
+        hasty(it);
+        it.housekeeping_interval = Some(Duration::from_secs(3600));
+        it.read_ahead_bytes = Some(bytesize::ByteSize::mib(5));
+    };
+    let node = Running::start_in(dir.path(), with_faults(&faults), settings).await;
+    let (large, turns) = (stream("large"), stream("turns"));
+    for (name, len) in [(&large, 900_000), (&turns, 100)] {
+        node.create(name).await.unwrap();
+        for count in 1..=12 {
+            node.append(name, &[&vec![b'x'; len]]).await.unwrap();
+            eventually("a flush", async || node.flushed_records(name) == count).await;
+        }
+    }
+    node.stop().await;
+    let node = Running::start_in(dir.path(), with_faults(&faults), settings).await;
+    let (least, most) = (LATENCY, LATENCY);
+    faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Get));
+    let open = async |host: u8, name| {
+        let mut ctx = internal().clone();
+        ctx.set_address(([192, 0, 2, host], 1).into());
+        let mut request = from_start();
+        request.limits.count = Some(12);
+        let opened = node.frontend.read_session(&ctx, &node.basin, name, request);
+        opened.await.unwrap()
+    };
+    let mut stalled = Vec::new();
+    for _ in 0..10 {
+        let mut session = open(1, &large).await;
+        for _ in 0..3 {
+            session.next().await.unwrap().unwrap();
+        }
+        stalled.push(session);
+    }
+    let (began, mut replay) = (tokio::time::Instant::now(), open(2, &turns).await);
+    while replay.next().await.transpose().unwrap().is_some() {}
+    assert!(began.elapsed() < 5 * LATENCY, "{:?}", began.elapsed());
+    drop((stalled, replay));
     node.stop().await;
 }

@@ -168,11 +168,6 @@ impl Frontend {
 }
 
 impl ReadSession {
-    /// Whose share of the read-ahead it uses.
-    pub(super) fn client(&self) -> Client {
-        self.memory.as_ref().map_or(Client::Local, |it| it.lease.client())
-    }
-
     /// From now on, every batch has a reservation in `memory`, to be passed on with [`until_sent`](Self::until_sent).
     /// Only the first call counts.
     pub fn reserve_in(&mut self, memory: ReadMemory) {

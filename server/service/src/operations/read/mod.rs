@@ -390,7 +390,7 @@ impl ReadSession {
                     floor: view.trim,
                     end,
                     log,
-                    client: self.client(),
+                    client: self.ctx.client(),
                     trace: self.trace.clone(),
                 }));
             }
@@ -402,7 +402,7 @@ impl ReadSession {
                     view,
                     end,
                     known_at,
-                    (self.client(), self.trace.clone()),
+                    (self.ctx.client(), self.trace.clone()),
                 );
                 self.source = Source::Stored(stored);
             }

@@ -41,7 +41,7 @@ impl ReadSession {
             view,
             flushed.seq_num,
             0,
-            (self.client(), self.trace.clone()),
+            (self.ctx.client(), self.trace.clone()),
         );
         self.source = Source::Stored(stored.without_last());
         self.search = None;
