@@ -23,6 +23,8 @@ use crate::output;
 const GRACE: Duration = Duration::from_secs(2);
 /// For the rest of its standard error, which a process that it has left behind may keep open.
 const DRAIN: Duration = Duration::from_millis(200);
+/// More than a pipe holds by default.
+const DRAIN_BYTES: usize = 128 << 10;
 const KEPT_BYTES: usize = 1024;
 /// While more of the worker's standard error is unwritten, claims wait, and so do programs that write to theirs.
 const BACKLOG_BYTES: usize = 64 << 10;
@@ -125,8 +127,8 @@ struct Log {
 #[derive(Default)]
 struct LogState {
     last: Vec<u8>,
-    /// The end is wanted now, however slowly the worker's own standard error is read.
-    is_draining: bool,
+    /// So much is read at once, however slowly the worker's own standard error is read.
+    urgent_bytes: usize,
 }
 
 impl Log {
@@ -141,7 +143,7 @@ impl Log {
             while let Ok(len @ 1..) = from.read(&mut buffer).await {
                 shared.lock().keep(&buffer[..len]);
                 let _ = output::Log.write_all(&buffer[..len]);
-                wait_for_log(|| shared.lock().is_draining).await;
+                wait_for_log(|| shared.lock().urgent_bytes > 0).await;
             }
         });
         Self { state, ended }
@@ -149,7 +151,7 @@ impl Log {
 
     /// The last bytes that a program wrote before it exited.
     async fn end(&self) -> Vec<u8> {
-        self.state.lock().is_draining = true;
+        self.state.lock().urgent_bytes = DRAIN_BYTES;
         let _ = timeout(DRAIN, self.ended.cancelled()).await;
         std::mem::take(&mut *self.state.lock()).last
     }
@@ -157,6 +159,7 @@ impl Log {
 
 impl LogState {
     fn keep(&mut self, bytes: &[u8]) {
+        self.urgent_bytes = self.urgent_bytes.saturating_sub(bytes.len());
         self.last.extend_from_slice(bytes);
         self.last.drain(..self.last.len().saturating_sub(KEPT_BYTES));
     }

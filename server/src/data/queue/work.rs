@@ -50,6 +50,7 @@ const SAME_SIGNAL: Duration = Duration::from_millis(500);
 /// Starts PROGRAM once for each job, which is the next records of one stream. The program gets them on
 /// standard input, as the lines of `millrace read --json` with a `stream` field. Exit status 0 acknowledges
 /// them. Any other status retries them later, and `millrace show` displays the last line of standard error.
+/// The worker pauses while its own standard error is not being read.
 ///
 /// The job is also described by MILLRACE_JOB_BASIN, MILLRACE_JOB_STREAM, MILLRACE_JOB_TAG,
 /// MILLRACE_JOB_LEASE, MILLRACE_JOB_ATTEMPT, MILLRACE_JOB_SKIPPED and MILLRACE_JOB_CLOSED.
