@@ -8,7 +8,7 @@
 //!
 //! First every kind is tried alone, to prove that the node takes it for what it is meant to be. Then each group of kinds
 //! runs for one phase, and at last all run together. A phase ends only when its clients are connected and the tenant has
-//! worked beside them, however slow the machine is. Then each of the [`scripts`] is a phase on new nodes.
+//! worked beside them, however slow the machine is. Then each of the `scripts` is a phase on new nodes.
 
 mod calls;
 mod crowd;

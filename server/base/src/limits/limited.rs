@@ -46,7 +46,7 @@ pub struct LimitedSession(Limited);
 /// What an append has taken of the rates. It is given back if the append is certainly not applied: when this is dropped
 /// before [`Self::sent`], or after a rejection of this append or of an earlier one in its session.
 ///
-/// An append that fails by the caller's fault counts against the calling token's [failures](Named::failures) instead.
+/// An append that fails by the caller's fault counts against the calling token's failures instead.
 pub struct Charge {
     limited: Limited,
     amounts: Each<u64>,
@@ -141,7 +141,7 @@ impl Limited {
     }
 
     /// The same for a seek of so many streams. What exceeds one second of the tightest rate delays only later
-    /// [seeks](Named::seeks).
+    /// seeks.
     pub fn take_seeks(&self, count: usize) -> Result<(), ServiceError> {
         let rates = self.names().filter_map(|it| it.meter.limit().append_batches);
         let at_once = [

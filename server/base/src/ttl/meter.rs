@@ -50,7 +50,7 @@ pub struct Report {
     pub period: Option<Period>,
     /// It accepts requests and has a lease.
     pub is_serving: bool,
-    /// A use has not been committed for [`BACKLOG_MS`].
+    /// A use has not been committed for `BACKLOG_MS`.
     pub has_backlog: bool,
     pub failing: FailingStores,
 }

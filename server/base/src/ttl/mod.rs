@@ -9,7 +9,7 @@
 //! So each node reports a period in which it could serve, and which ends before its oldest uncommitted use. Time within
 //! all nodes' periods, the full uptime, counts as idle.
 //!
-//! One node could stop that forever, so a stream also expires after its TTL plus [`MARGIN_MS`] in the uptime of its storage
+//! One node could stop that forever, so a stream also expires after its TTL plus `MARGIN_MS` in the uptime of its storage
 //! class (`meter`). Three rules make that safe:
 //!
 //! - The margin starts again with each use, so clients of a failing node always have it to come back or go elsewhere.

@@ -212,20 +212,27 @@ async fn damage_makes_an_erasure_overdue_until_it_is_repaired() -> Result<()> {
 async fn trimming_the_damaged_records_that_the_log_names_lets_an_erasure_finish() -> Result<()> {
     let scratch = Scratch::new("erase-damaged")?;
     let node = Node::local(scratch.path(), "node").with(QUICK);
-    let server = node.start().await?;
+    let mut server = node.start().await?;
     let (api, dir) = (server.api(), store_dir(&node).join("segments"));
     api.create_basin().await?;
     for body in ["secret-first", "secret-damaged", "stays"] {
-        api.append("s", body).await?;
+        // Small appends would be joined into one frame.
+        api.append("s", &format!("{body}{}", " ".repeat(100_000))).await?;
     }
     eventually("a flush", async || find(&dir, "stays")).await;
     damage(&dir, "secret-damaged")?;
-    for (point, code) in [("\u{1}", 1), ("\u{2}", 0)] {
+    let trim = async |point: &str| {
         let trim = json!({"records": [{"headers": [["", "trim"]], "body": "\0".repeat(7) + point}]});
-        send(api.request(Method::POST, "streams/s/records"), trim).await?;
-        assert_eq!(operate(&node, &["storage", "erase"]).await.code, Some(code));
-    }
+        send(api.request(Method::POST, "streams/s/records"), trim).await
+    };
+    trim("\u{1}").await?;
+    let repair = async {
+        server.logged("records=1..2").await?;
+        trim("\u{2}").await
+    };
+    let (erased, repaired) = tokio::join!(operate(&node, &["storage", "erase"]), repair);
+    repaired?;
+    erased.assert_ok();
     assert!(find(scratch.path(), "secret-").is_none() && find(&dir, "stays").is_some());
-    assert!(server.stop().await?.contains("records=1..2"));
     Ok(())
 }
