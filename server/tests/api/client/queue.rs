@@ -3,22 +3,19 @@
 use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use millrace_client::*;
 use millrace_testkit::wait::eventually;
-use millrace_wal::MemoryStore;
-use millrace_wal::fault::Faults;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::sync::CancellationToken;
 
 use super::{client, stream_of};
-use crate::cell::{Running, env, with_store};
-use crate::in_process::queues::{metadata_in_store, slow_down_commits};
+use crate::cell::{Running, env};
 use crate::node::TestNode;
 use crate::sdk::fixture::soon;
 
@@ -107,7 +104,8 @@ fn delaying_responses(node: &Running, delay: fn() -> Duration) -> ClientBuilder 
         let network = Arc::clone(&network);
         async move {
             let (read, write) = tokio::io::split(network.connect(&addr.to_string()).await?);
-            let answers = ReaderStream::new(read).then(move |bytes| sleep(delay()).map(|()| bytes));
+            let answers = ReaderStream::new(read).map(move |bytes| sleep(delay()).map(|()| bytes));
+            let answers = answers.buffered(100);
             Ok(tokio::io::join(StreamReader::new(Box::pin(answers)), write))
         }
     };
@@ -118,10 +116,10 @@ fn delaying_responses(node: &Running, delay: fn() -> Duration) -> ClientBuilder 
 #[tokio::test(start_paused = true)]
 async fn a_worker_without_retries_or_a_request_timeout_keeps_its_lease_on_a_slow_server() {
     const LEASE: Duration = Duration::from_secs(18);
-    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
-    let env = with_store(Arc::new(MemoryStore::new()), &faults);
-    let node = Running::start_in(dir.path(), env, metadata_in_store).await;
-    let builder = delaying_responses(&node, || Duration::ZERO).request_timeout(Duration::MAX);
+    static DELAY_MS: AtomicU64 = AtomicU64::new(0);
+    let node = Running::in_memory(env(), |_| {}).await;
+    let delay = || Duration::from_millis(DELAY_MS.load(SeqCst));
+    let builder = delaying_responses(&node, delay).request_timeout(Duration::MAX);
     let builder = builder.retry(RetryPolicy {
         attempts_max: 1,
         ..RetryPolicy::default()
@@ -132,12 +130,11 @@ async fn a_worker_without_retries_or_a_request_timeout_keeps_its_lease_on_a_slow
     let working = queue.work_until(stop.cancelled(), options, async |_| {
         stop.cancel();
         // Just over the first limit of an attempt.
-        slow_down_commits(&faults, LEASE / 5 + Duration::from_millis(100));
+        DELAY_MS.store(3700, SeqCst);
         sleep(3 * LEASE).await;
         Ok::<_, Error>(())
     });
     working.await.unwrap();
-    faults.heal();
     assert_eq!(queue.list(None, "").await.unwrap().streams[0].next, 1);
     node.stop().await;
 }

@@ -19,7 +19,7 @@ mod init_file;
 mod live_read;
 mod logged;
 mod portions;
-pub mod queues;
+mod queues;
 mod recoveries;
 pub mod segments;
 mod sorting;
