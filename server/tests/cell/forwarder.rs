@@ -72,11 +72,17 @@ impl Forwarder {
             ensure_basin(owner, BasinName::new(basin.as_str()).unwrap());
         }
         let own = own.over(settings(dir.path(), |it| it.store = None));
-        let node = NodeThread::start(own, Env::system(), None);
+        // Clients that reconnect to a known address must not find a cluster that has yet to join.
+        let known_addr = own.http_addr.filter(|it| it.port() != 0);
+        let hidden = Settings {
+            http_addr: own.http_addr.map(|it| SocketAddr::new(it.ip(), 0)),
+            ..own.clone()
+        };
+        let mut node = NodeThread::start(hidden, Env::system(), None);
         let proxy = has("MILLRACE_FORWARDED_PROXY", "haproxy").then(|| Proxy::start(owner.addr));
         let add = LocationAction::Add {
             location: LOCATION.parse().unwrap(),
-            url: format!("http://{}", node.addr),
+            url: format!("http://{}", known_addr.unwrap_or(node.addr)),
             home_url: Some(format!(
                 "http://{}",
                 proxy.as_ref().map_or(owner.addr, |it| it.addr)
@@ -85,6 +91,10 @@ impl Forwarder {
         };
         let code = change(owner, add, requires_tokens).code.unwrap();
         change(&node, LocationAction::Join { code }, requires_tokens);
+        if known_addr.is_some() {
+            drop(node);
+            node = NodeThread::start(own, Env::system(), None);
+        }
         Self {
             node,
             _proxy: proxy,
