@@ -5,7 +5,7 @@
 //! ```
 //!
 //! - The part that is due is always fetched. Those behind it are fetched only while the client's share of the node's
-//!   budget has room. Nobody waits for that room, so a stalled reader holds up nobody.
+//!   budget has room. Nobody waits for that room, so a stalled reader does not block other readers.
 //! - A failure to find the next part is kept until everything before it was taken.
 
 use std::collections::VecDeque;

@@ -627,8 +627,11 @@ async fn an_append_is_sent_again_only_if_a_goaway_excludes_it() {
         let (api, body) = (api.new_stream(json!({})).await, "x".repeat(len) + &"z".repeat(30));
         *last_words.lock().unwrap() = Some(frame(7, 0, &[0; 4], &[0; 8]));
         api.write(&[&body]).await;
-        assert!(last_words.lock().unwrap().replace(Vec::new()).is_none());
-        api.append(input(&[&body])).await.refused("other");
+        // Neither a GOAWAY with an error code nor a closed connection proves anything.
+        for words in [frame(7, 0, &[0; 4], &[0, 0, 0, 0, 0, 0, 0, 2]), Vec::new()] {
+            assert!(last_words.lock().unwrap().replace(words).is_none());
+            api.append(input(&[&body])).await.refused("other");
+        }
         assert!(api.bodies("seq_num=0").await == [body]);
     }
 }

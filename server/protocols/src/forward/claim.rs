@@ -16,7 +16,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::Lease;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::{Account, Held};
-use millrace_server_base::rpc::framing::HEAD_LEN;
+use millrace_server_base::rpc::framing::{HEAD_LEN, message_len};
 use tokio::sync::oneshot;
 
 pub(super) const LEASE: HeaderName = HeaderName::from_static("millrace-lease");
@@ -61,15 +61,14 @@ async fn receive(share: Account, job: Response) -> Option<Response> {
     let (parts, mut body) = job.into_parts();
     let length = parts.headers.get(header::CONTENT_LENGTH);
     let mut length = length.and_then(|it| it.to_str().ok()?.parse().ok());
-    let is_grpc = (parts.headers.get(header::CONTENT_TYPE))
-        .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+    let is_grpc = crate::grpc::is_grpc(&parts.headers);
     let (mut memory, mut chunks, mut trailers, mut received) = (share.lease(), Vec::new(), None, 0);
     loop {
         match body.frame().await.map(|it| it.map(Frame::into_data)) {
             Some(Ok(Ok(data))) if data.is_empty() => {}
             Some(Ok(Ok(data))) => {
-                if let (true, 0, [_, a, b, c, d, ..]) = (is_grpc, received, &data[..]) {
-                    length = Some(HEAD_LEN + u32::from_be_bytes([*a, *b, *c, *d]) as usize);
+                if let Some(head) = data.first_chunk().filter(|_| is_grpc && received == 0) {
+                    length = Some(HEAD_LEN + message_len(head));
                 }
                 received += data.len();
                 // These bytes cannot wait for a turn. Only a client's first lease may take all that is free.
