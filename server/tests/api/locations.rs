@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use millrace_api::access::Scope;
 use millrace_server_base::env::{BoxedIo, Env};
+use millrace_server_base::memory::Client;
 use millrace_server_node::config::Settings;
 use millrace_testkit::wait::eventually;
 use reqwest::Method;
@@ -627,13 +628,29 @@ async fn an_append_is_sent_again_only_if_a_goaway_excludes_it() {
         let (api, body) = (api.new_stream(json!({})).await, "x".repeat(len) + &"z".repeat(30));
         *last_words.lock().unwrap() = Some(frame(7, 0, &[0; 4], &[0; 8]));
         api.write(&[&body]).await;
-        // Neither a GOAWAY with an error code nor a closed connection proves anything.
-        for words in [frame(7, 0, &[0; 4], &[0, 0, 0, 0, 0, 0, 0, 2]), Vec::new()] {
+        // A GOAWAY with an error code, a closed connection and REFUSED_STREAM prove nothing.
+        for words in [
+            frame(7, 0, &[0; 4], &[0, 0, 0, 0, 0, 0, 0, 2]),
+            Vec::new(),
+            frame(3, 0, &[0, 0, 0, 1], &[0, 0, 0, 7]),
+        ] {
             assert!(last_words.lock().unwrap().replace(words).is_none());
             api.append(input(&[&body])).await.refused("other");
         }
         assert!(api.bodies("seq_num=0").await == [body]);
     }
+    // Without spare memory, no copy of a long body is kept, and a retry would have a gap.
+    let requests = member.memory().requests;
+    let _held = requests.of(Client::Local).lease_now(requests.size() / 2).unwrap();
+    let (api, body) = (
+        basin.new_stream(json!({})).await,
+        "x".repeat(300_000) + &"z".repeat(30),
+    );
+    *last_words.lock().unwrap() = Some(frame(7, 0, &[0; 4], &[0; 8]));
+    let refusal = api.append(input(&[&body])).await.refused("hot_server");
+    assert!(refusal.contains("closing the connection"), "{refusal}");
+    api.write(&[&body]).await;
+    assert!(api.bodies("seq_num=0").await == [body]);
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use millrace_server_base::env::Env;
+use millrace_server_base::memory::Memory;
 use millrace_server_node::config::Settings;
 use millrace_server_node::node::Ended;
 use millrace_server_service::operations::Frontend;
@@ -100,6 +101,11 @@ impl TestNode {
 
     pub fn metrics_url(&self) -> String {
         format!("http://{}/metrics", self.owner)
+    }
+
+    /// Of the node that has the basins.
+    pub fn memory(&self) -> Memory {
+        self.node.call(async |frontend| frontend.memory().clone())
     }
 
     /// Begins a graceful stop.

@@ -302,3 +302,21 @@ async fn a_worker_whose_log_is_not_read_reports_errors_and_stops() -> Result<()>
     assert!(tokio::time::timeout(PATIENCE, worker.wait()).await??.success());
     Ok(())
 }
+
+#[tokio::test]
+async fn a_process_that_a_job_leaves_behind_waits_for_the_logs_reader() -> Result<()> {
+    let scratch = Scratch::new("work-flood")?;
+    let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
+    let script = "(head -c 600000 /dev/zero >&2; touch written) & touch started";
+    let mut worker = millrace(&["work", QUEUE, "--url", server.url(), "--", "sh", "-c", script]);
+    worker.current_dir(dir).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut worker = worker.spawn()?;
+    append(&server, "s", "one").await?;
+    eventually("the job", async || dir.join("started").exists()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!dir.join("written").exists());
+    let mut log = worker.stderr.take().unwrap();
+    tokio::spawn(async move { tokio::io::copy(&mut log, &mut tokio::io::sink()).await });
+    eventually("the rest is written", async || dir.join("written").exists()).await;
+    Ok(())
+}

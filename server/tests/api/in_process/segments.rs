@@ -513,43 +513,64 @@ async fn a_reader_sees_every_record_once_while_segments_are_merged_and_deleted()
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_client_leaves_read_ahead_for_another_clients_replay() {
+    replay_beside_stalled_readers(true).await;
+    replay_beside_stalled_readers(false).await;
+}
+
+async fn replay_beside_stalled_readers(is_flushed: bool) {
     const LATENCY: Duration = Duration::from_millis(100);
+    const HOUR: Duration = Duration::from_secs(3600);
     let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
     let settings = |it: &mut Settings| {
         hasty(it);
-        it.housekeeping_interval = Some(Duration::from_secs(3600));
+        it.housekeeping_interval = Some(HOUR);
+        if !is_flushed {
+            (it.flush_interval, it.idle_timeout) = (Some(HOUR), Some(HOUR));
+        }
         it.read_ahead_bytes = Some(bytesize::ByteSize::mib(5));
     };
-    let node = Running::start_in(dir.path(), with_faults(&faults), settings).await;
-    let (large, turns) = (stream("large"), stream("turns"));
+    let mut node = Running::start_in(dir.path(), with_faults(&faults), settings).await;
+    let (large, turns, between) = (stream("large"), stream("turns"), stream("between"));
+    node.create(&between).await.unwrap();
     for (name, len) in [(&large, 900_000), (&turns, 100)] {
         node.create(name).await.unwrap();
         for count in 1..=12 {
             node.append(name, &[&vec![b'x'; len]]).await.unwrap();
-            eventually("a flush", async || node.flushed_records(name) == count).await;
+            node.append(&between, &[b"x"]).await.unwrap();
+            eventually("a flush", async || {
+                !is_flushed || node.flushed_records(name) == count
+            })
+            .await;
         }
     }
-    node.stop().await;
-    let node = Running::start_in(dir.path(), with_faults(&faults), settings).await;
+    if is_flushed {
+        node.stop().await;
+        node = Running::start_in(dir.path(), with_faults(&faults), settings).await;
+    } else {
+        // This caches the footers of all chunks, which are fetched one at a time.
+        node.read_all(&between).await;
+    }
     let (least, most) = (LATENCY, LATENCY);
     faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Get));
-    let open = async |host: u8, name| {
+    let open = async |host: u8, name, start| {
         let mut ctx = internal().clone();
         ctx.set_address(([192, 0, 2, host], 1).into());
         let mut request = from_start();
-        request.limits.count = Some(12);
+        (request.start, request.limits.count) = (ReadStart::SeqNum(start), Some(12));
         let opened = node.frontend.read_session(&ctx, &node.basin, name, request);
         opened.await.unwrap()
     };
     let mut stalled = Vec::new();
-    for _ in 0..10 {
-        let mut session = open(1, &large).await;
-        for _ in 0..3 {
+    for number in 0..10 {
+        // A reader of segments reads ahead once it has waited, and a reader of chunks only while it waits.
+        let (start, batches) = if is_flushed { (0, 3) } else { (number % 3 * 4, 1) };
+        let mut session = open(1, &large, start).await;
+        for _ in 0..batches {
             session.next().await.unwrap().unwrap();
         }
         stalled.push(session);
     }
-    let (began, mut replay) = (tokio::time::Instant::now(), open(2, &turns).await);
+    let (began, mut replay) = (tokio::time::Instant::now(), open(2, &turns, 0).await);
     while replay.next().await.transpose().unwrap().is_some() {}
     assert!(began.elapsed() < 5 * LATENCY, "{:?}", began.elapsed());
     drop((stalled, replay));
