@@ -31,6 +31,8 @@ const SMALL_BYTES: usize = 64 * 1024;
 const FOLLOWERS_PART: usize = 8;
 /// A [family](Client::family) holds at most this many times the bytes that are free.
 const FAMILY_SHARE: usize = 3;
+/// One part in so many is out of the reach of large [leases for a family](Account::try_lease_for_family).
+const RESERVED_PART: usize = 8;
 /// If only small amounts come back for this long, the rest is held by clients that do not read.
 const STANDSTILL: Duration = Duration::from_secs(2);
 /// For this long after a standstill, no turns are kept.
@@ -373,8 +375,13 @@ impl State {
             Rule::InTurn => fits(left),
             Rule::Ahead => fits(left + left / 8),
             Rule::Briefly => left >= self.size / 3,
-            // The last lease may exceed the share, or a small budget would have room for only one.
-            Rule::Family => of_family <= self.free.saturating_mul(FAMILY_SHARE),
+            // The last lease may exceed the share, or a small budget would have room for only one. A reserve stays for
+            // families that hold little.
+            Rule::Family => {
+                let reserve = self.size / RESERVED_PART;
+                of_family <= self.free.saturating_mul(FAMILY_SHARE)
+                    && (left >= reserve || of_family + bytes <= reserve)
+            }
         }
     }
 

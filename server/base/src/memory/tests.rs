@@ -215,3 +215,14 @@ proptest! {
         prop_assert_eq!(budget.used(), 0);
     }
 }
+
+#[test]
+fn no_sizes_of_leases_let_one_family_take_everything() {
+    for (size, first, later) in (0..16 * 16 * 16).map(|it| (16 + it % 16, 1 + it / 16 % 16, 1 + it / 256)) {
+        let budget = budget(size);
+        let take = |client, bytes| budget.of(Client::Token(client)).try_lease_for_family(bytes);
+        let _first = take(1, first * MIB);
+        let _later = Vec::from_iter(std::iter::from_fn(|| take(1, later * MIB)));
+        assert!(take(2, size * MIB / 8).is_some(), "{size}, {first}, {later}");
+    }
+}

@@ -566,7 +566,7 @@ pub struct Settings {
 
     /// Memory for read-ahead, shared by all catch-up readers [default: 64MiB]
     ///
-    /// One tenant can use three quarters of it. A reader that finds it full fetches one part at a time.
+    /// One tenant can use about three quarters of it. A reader that finds it full fetches one part at a time.
     /// Increase it if many readers catch up at the same time. At least 4 MiB.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_READ_AHEAD_BYTES", help_heading = "Memory",
           hide_short_help = true)]
