@@ -72,6 +72,11 @@ pub fn note(text: &str) {
     stderr().push(text.as_bytes());
 }
 
+/// Lets so many more bytes wait for standard error before any are dropped.
+pub fn allow_extra_note_bytes(bytes: usize) {
+    stderr().allow_extra(bytes);
+}
+
 /// How much is queued for standard error.
 pub fn unwritten_note_bytes() -> usize {
     stderr().unwritten_bytes()

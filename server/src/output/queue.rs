@@ -30,6 +30,8 @@ struct State {
     lines: VecDeque<Vec<u8>>,
     /// Of the lines, and of the one being written.
     bytes: usize,
+    /// Allowed beyond [`BYTES_MAX`].
+    extra_bytes: usize,
     /// Lines dropped since the last report.
     unreported: u64,
     /// A flush timed out, and the queue has not been empty since.
@@ -73,13 +75,17 @@ impl Queue {
             return;
         }
         let mut state = self.shared.state.lock();
-        if state.bytes >= BYTES_MAX {
+        if state.bytes >= BYTES_MAX + state.extra_bytes {
             self.shared.count_dropped(&mut state);
             return;
         }
         state.bytes += line.len();
         state.lines.push_back(line.to_vec());
         self.shared.queued.notify_one();
+    }
+
+    pub fn allow_extra(&self, bytes: usize) {
+        self.shared.state.lock().extra_bytes = bytes;
     }
 
     pub fn unwritten_bytes(&self) -> usize {

@@ -9,6 +9,7 @@ use millrace_jepsen::live::process::{Process, Signal};
 use millrace_testkit::wait::{PATIENCE, eventually};
 use rustix::process::{Pid, kill_process};
 use serde_json::json;
+use tokio::io::AsyncReadExt;
 
 use crate::support::{Node, Ran, Scratch, Server, millrace, run};
 
@@ -318,5 +319,41 @@ async fn a_process_that_a_job_leaves_behind_waits_for_the_logs_reader() -> Resul
     let mut log = worker.stderr.take().unwrap();
     tokio::spawn(async move { tokio::io::copy(&mut log, &mut tokio::io::sink()).await });
     eventually("the rest is written", async || dir.join("written").exists()).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_slow_reader_gets_the_whole_log_of_many_programs() -> Result<()> {
+    const JOBS: usize = 10;
+    const BYTES: usize = 600_000;
+    let scratch = Scratch::new("work-wide")?;
+    let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
+    // With F_SETPIPE_SZ, all output fits in the program's pipe. Together it is more than other commands queue.
+    let script = format!(
+        r#"fcntl STDERR, 1031, 1 << 20 or die;
+        mkdir "started/$$"; select undef, undef, undef, 0.05 until @{{[<started/*>]}} == {JOBS};
+        print STDERR "\0" x {BYTES}, "\nthe reason\n"; exit 1"#
+    );
+    std::fs::create_dir(dir.join("started"))?;
+    let mut worker = millrace(&["work", QUEUE, &format!("--jobs={JOBS}"), "--url", server.url()]);
+    worker.args(["--", "perl", "-e", &script]).current_dir(dir);
+    let mut worker = worker.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    for job in 0..JOBS {
+        append(&server, &format!("s-{job}"), "one").await?;
+    }
+    let queue = queue(&server)?;
+    let list = async || queue.list(None, "").await.unwrap();
+    eventually("all jobs fail", async || list().await.parked == JOBS as u64).await;
+    for stream in list().await.streams {
+        assert_eq!(stream.error.as_deref(), Some("exit status: 1: the reason"));
+    }
+    kill_process(Pid::from_raw(worker.id().unwrap() as i32).unwrap(), Signal::TERM)?;
+    // This takes longer than other commands wait at their exit.
+    let (mut log, mut buffer, mut bytes) = (worker.stderr.take().unwrap(), vec![0; 64 << 10], 0);
+    while let len @ 1.. = tokio::time::timeout(PATIENCE, log.read(&mut buffer)).await?? {
+        bytes += buffer[..len].iter().filter(|it| **it == 0).count();
+        tokio::time::sleep(Duration::from_millis(45)).await;
+    }
+    assert_eq!(bytes, JOBS * BYTES);
     Ok(())
 }

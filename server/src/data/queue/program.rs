@@ -11,10 +11,11 @@ use millrace_api::json::Claimed;
 use millrace_api::name::BasinName;
 use parking_lot::Mutex;
 use rustix::fs::{Access, access};
+use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::output;
@@ -23,12 +24,16 @@ use crate::output;
 const GRACE: Duration = Duration::from_secs(2);
 /// For the rest of its standard error, which a process that it has left behind may keep open.
 const DRAIN: Duration = Duration::from_millis(200);
-/// More than a pipe holds by default.
-const DRAIN_BYTES: usize = 128 << 10;
+/// What is read in that time beyond the contents of the pipe, such as the rest from a `tee`.
+const DRAIN_BYTES: usize = 64 << 10;
+/// The most that a finished program adds to the backlog, with the largest pipe that Linux allows by default.
+pub const LOG_BYTES_MAX: usize = (1 << 20) + 2 * DRAIN_BYTES;
 const KEPT_BYTES: usize = 1024;
 /// While more of the worker's standard error is unwritten, claims wait, and so do programs that write to theirs.
 const BACKLOG_BYTES: usize = 64 << 10;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
+/// A worker that exits gives up on a backlog that has not shrunk for this long.
+const BACKLOG_STALL: Duration = Duration::from_secs(2);
 
 /// Has a process group of its own, so that Ctrl-C lets it finish. Dropping it kills the group.
 pub struct Program {
@@ -112,9 +117,22 @@ fn signal(group: Option<Pid>, signal: Signal) {
 }
 
 /// Waits until the worker's standard error has caught up, so that nothing is dropped.
-pub async fn wait_for_log(must_go_on: impl Fn() -> bool) {
+pub async fn wait_for_log(mut must_go_on: impl FnMut() -> bool) {
     while output::unwritten_note_bytes() > BACKLOG_BYTES && !must_go_on() {
         sleep(BACKLOG_PAUSE).await;
+    }
+}
+
+/// Waits until the worker's standard error is written, for as long as its reader makes progress.
+pub async fn finish_log() {
+    // Processes that were left behind may keep adding to it, so only a new low counts.
+    let (mut least, mut since) = (output::unwritten_note_bytes(), Instant::now());
+    while least > 0 && since.elapsed() < BACKLOG_STALL {
+        sleep(BACKLOG_PAUSE).await;
+        let unwritten = output::unwritten_note_bytes();
+        if unwritten < least {
+            (least, since) = (unwritten, Instant::now());
+        }
     }
 }
 
@@ -127,8 +145,8 @@ struct Log {
 #[derive(Default)]
 struct LogState {
     last: Vec<u8>,
-    /// So much is read at once, however slowly the worker's own standard error is read.
-    urgent_bytes: usize,
+    /// The end is wanted now, however slowly the worker's own standard error is read.
+    is_draining: bool,
 }
 
 impl Log {
@@ -140,10 +158,15 @@ impl Log {
                 return;
             };
             let mut buffer = vec![0; 8192];
+            // How much more may be read for that.
+            let mut urgent_bytes = None::<usize>;
             while let Ok(len @ 1..) = from.read(&mut buffer).await {
                 shared.lock().keep(&buffer[..len]);
                 let _ = output::Log.write_all(&buffer[..len]);
-                wait_for_log(|| shared.lock().urgent_bytes > 0).await;
+                urgent_bytes = urgent_bytes.map(|it| it.saturating_sub(len));
+                let rest = || ioctl_fionread(&from).unwrap_or(0) as usize + DRAIN_BYTES;
+                wait_for_log(|| shared.lock().is_draining && *urgent_bytes.get_or_insert_with(rest) > 0)
+                    .await;
             }
         });
         Self { state, ended }
@@ -151,15 +174,17 @@ impl Log {
 
     /// The last bytes that a program wrote before it exited.
     async fn end(&self) -> Vec<u8> {
-        self.state.lock().urgent_bytes = DRAIN_BYTES;
-        let _ = timeout(DRAIN, self.ended.cancelled()).await;
+        self.state.lock().is_draining = true;
+        // In steps, so that a pause of this process does not use the time up.
+        for _ in 0..10 {
+            let _ = timeout(DRAIN / 10, self.ended.cancelled()).await;
+        }
         std::mem::take(&mut *self.state.lock()).last
     }
 }
 
 impl LogState {
     fn keep(&mut self, bytes: &[u8]) {
-        self.urgent_bytes = self.urgent_bytes.saturating_sub(bytes.len());
         self.last.extend_from_slice(bytes);
         self.last.drain(..self.last.len().saturating_sub(KEPT_BYTES));
     }

@@ -36,6 +36,7 @@ use crate::data::describe::duration;
 use crate::data::failure::{Exit, Failure, Result};
 use crate::data::retry::Backoff;
 use crate::data::{json_line, note};
+use crate::output;
 use crate::signals::terminal_closed;
 
 /// Claims that wait at once. Each counts as a session.
@@ -120,6 +121,7 @@ pub async fn run(args: WorkArgs) -> Result<()> {
     let listen = |kind| signal(kind).map_err(|error| Exit::Other.because(error));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     note(&format!("waiting for jobs of {}", args.queue));
+    output::allow_extra_note_bytes(usize::from(args.jobs) * program::LOG_BYTES_MAX);
     let worker = Worker {
         args,
         queue,
@@ -130,7 +132,11 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         let _stop_others = worker.stop.drop_guard_ref();
         worker.work().await
     }));
-    let mut slots = std::pin::pin!(slots);
+    let mut slots = std::pin::pin!(async {
+        let ended = slots.await;
+        program::finish_log().await;
+        ended
+    });
     let mut first_signal = None;
     loop {
         let is_signal = tokio::select! {
