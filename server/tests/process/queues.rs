@@ -300,6 +300,9 @@ async fn a_worker_whose_log_is_not_read_reports_errors_and_stops() -> Result<()>
     assert!(streams.iter().all(|it| it.name != "s-later" || it.next == 0));
     let id = Pid::from_raw(worker.id().unwrap() as i32).unwrap();
     kill_process(id, Signal::TERM)?;
+    // It only waits for its log now, so a second signal kills no program.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    kill_process(id, Signal::TERM)?;
     assert!(tokio::time::timeout(PATIENCE, worker.wait()).await??.success());
     Ok(())
 }

@@ -132,27 +132,30 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         let _stop_others = worker.stop.drop_guard_ref();
         worker.work().await
     }));
-    let mut slots = std::pin::pin!(async {
-        let ended = slots.await;
-        program::finish_log().await;
-        ended
-    });
-    let mut first_signal = None;
+    let mut slots = std::pin::pin!(slots);
+    let (mut first_signal, mut result) = (None, None);
     loop {
         let is_signal = tokio::select! {
-            ended = &mut slots => return ended.into_iter().collect(),
+            ended = &mut slots, if result.is_none() => {
+                result = Some(ended.into_iter().collect());
+                continue;
+            }
+            () = program::finish_log(), if result.is_some() => break,
             () = &mut abandoned, if !worker.stop.is_cancelled() => false,
             _ = interrupt.recv() => true,
             _ = terminate.recv() => true,
         };
         if is_signal && first_signal.get_or_insert_with(Instant::now).elapsed() >= SAME_SIGNAL {
-            return Err(Exit::Interrupted.because("killed the running programs; their jobs are retried"));
+            break;
         }
         if !worker.stop.is_cancelled() {
             note("stopping once the running programs have finished");
             worker.stop.cancel();
         }
     }
+    result.unwrap_or_else(|| {
+        Err(Exit::Interrupted.because("killed the running programs; their jobs are retried"))
+    })
 }
 
 /// Resolves when standard output is a pipe without a reader, which would fail every program that writes to it.

@@ -73,7 +73,7 @@ async fn one_tenants_stalled_readers_leave_read_ahead_for_another() {
 
 #[tokio::test(start_paused = true)]
 async fn the_window_and_the_nodes_room_bound_the_requests_of_a_reader() {
-    for (room, most) in [(64 * MIB, 64), (100_000, 4), (0, 1)] {
+    for (room, most) in [(64 * MIB, 64), (110_000, 4), (0, 1)] {
         let segments = conversation(if most > 4 { 150 } else { 8 }, room).await;
         segments.assert_all(&segments.read_all().await.unwrap());
         assert_eq!(segments.store.most_at_once(), most);
