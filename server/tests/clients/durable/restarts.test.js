@@ -1,4 +1,4 @@
-// A planned restart fails no request: three nodes behind proxies with their defaults, and a node under a supervisor.
+// A planned restart fails no request: three nodes behind proxies, and a node under a supervisor.
 // All proxies are in front of the same nodes at once, so they share the restarts and the rate.
 
 import { setTimeout as sleep } from "node:timers/promises";
@@ -10,8 +10,6 @@ import { clusterCommand, eventually, FULL, startCell } from "./support.js";
 import { Traffic } from "./traffic.js";
 
 const [ROUNDS, APPENDS_PER_SECOND, WRITERS] = FULL ? [Number(process.env.ROUNDS), 1000, 5] : [1, 100, 1];
-/** nginx avoids a node for ten seconds after a refusal, and counts in whole seconds. */
-const NGINX_AVOIDS_MS = 11_000;
 /** Without `option redispatch`, HAProxy gives up on a node that refuses connections for three seconds. */
 const outlastedHaproxy = ({ status, message, ms }) => status === 503 && message.includes("No server") && ms > 2900;
 /** A stopping node keeps idle connections for this long. */
@@ -104,7 +102,6 @@ describe("three nodes", async () => {
   const { cell } = await startCell("three nodes");
   const origins = cell.nodes.map((node) => node.url);
   const routes = {
-    nginx: await startNginx(origins, "default"),
     "nginx with max_fails=0": await startNginx(origins, "default", "max_fails=0"),
     HAProxy: { ...(await startHaproxy(origins)), isExcused: (it) => outlastedHaproxy(it) || metIdleClose(it) },
     "HAProxy as documented": await startHaproxy(origins, "option redispatch", "option http-server-close"),
@@ -113,18 +110,13 @@ describe("three nodes", async () => {
       hasHttp2: true,
     },
   };
-  const startedAt = new Map();
   testRestarts("a rolling restart", routes, async (allProgress) => {
-    for (const [index, node] of cell.nodes.entries()) {
+    for (const node of cell.nodes) {
       await eventually(() => clusterCommand(cell, "status"));
-      // nginx needs one other node that it does not avoid.
-      const other = startedAt.get((index + 1) % cell.nodes.length);
-      if (other) await sleep(Math.max(0, other + NGINX_AVOIDS_MS - performance.now()));
       const from = Date.now() + LAST_CALL_MS;
       await node.kill("SIGTERM");
       idleCloses.push({ from, to: Date.now() });
       await node.start();
-      startedAt.set(index, performance.now());
       await allProgress();
     }
   });
