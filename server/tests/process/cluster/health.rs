@@ -180,6 +180,11 @@ async fn a_node_that_stays_away_is_told_by_the_leader_alone_after_five_minutes()
     };
     let waited = stopped.elapsed();
     assert!(waited >= Duration::from_secs(300), "after {waited:?}");
+    eventually("the status names the node", async || {
+        let status = cluster.run(&FOUNDERS, &["status"]).await;
+        !status.is_ok() && status.stdout.contains("node 3")
+    })
+    .await;
     assert_one_error(&mut cluster, leader, "member_silent").await;
     assert_eq!(errors(&mut cluster, 3 - leader), [""; 0]);
 
