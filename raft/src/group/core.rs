@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::age;
 use super::options::{self, MetaOptions};
 use super::purge::{Laggards, Purger};
-use super::runtime::GroupRuntime;
+use super::runtime::{GroupRuntime, StopOnDrop};
 use crate::error::MetaError;
 use crate::identity::Identity;
 use crate::knowledge::Knowledge;
@@ -39,6 +39,7 @@ pub struct Core {
 
 /// The parts of a member once its directory is open.
 pub struct Started {
+    pub running: StopOnDrop,
     pub core: Core,
     pub machine: Arc<Machine>,
     pub identity: Identity,
@@ -61,6 +62,7 @@ impl Core {
                 let laggards = parts.purger.laggards();
                 runtime.spawn(parts.purger.run());
                 Ok(Started {
+                    running: StopOnDrop(runtime.clone()),
                     core: Self {
                         raft: parts.raft,
                         runtime,
@@ -148,13 +150,6 @@ impl Core {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-    }
-}
-
-impl Drop for Core {
-    fn drop(&mut self) {
-        // Nothing of the member runs on when its last handle is gone.
-        self.runtime.end_blocking();
     }
 }
 

@@ -58,6 +58,7 @@ use tokio::time::Instant;
 use self::batcher::{Fate, Proposed};
 use self::linearizer::Reader;
 use self::router::Router;
+use self::runtime::StopOnDrop;
 use self::standalone::Standalone;
 use crate::error::MetaError;
 use crate::identity::{Identity, PeerAddress};
@@ -85,9 +86,11 @@ pub use crate::store::costs::{ApplyCosts, CommandCost, ROWS_READ, ROWS_WRITTEN};
 pub use crate::store::openings::OpenedStreams;
 
 /// A node's handle on the metadata group. Clones share one member; it stops with [`Meta::shutdown`], or when the last
-/// clone is dropped, which blocks until its threads are gone.
+/// clone is dropped, which blocks until its threads are gone. Handles from a [`MemberSlot`] do not count.
 #[derive(Clone)]
 pub struct Meta {
+    /// Declared first, so that the member's own tasks have dropped their handles before `shared` closes the databases.
+    _running: Option<Arc<StopOnDrop>>,
     shared: Arc<Shared>,
 }
 
@@ -142,6 +145,13 @@ impl Meta {
     pub fn open(options: MetaOptions) -> Pin<Box<dyn Future<Output = Result<Self, MetaError>> + Send>> {
         // Boxed, so that this crate compiles openraft's core. An `async fn` is compiled by each crate that awaits it.
         Box::pin(Self::open_member(options))
+    }
+
+    fn new(shared: Arc<Shared>, running: Option<StopOnDrop>) -> Self {
+        Self {
+            _running: running.map(Arc::new),
+            shared,
+        }
     }
 
     async fn open_member(options: MetaOptions) -> Result<Self, MetaError> {
@@ -208,7 +218,7 @@ impl Meta {
             failed,
         });
         slot.set(identity, &shared);
-        let meta = Self { shared };
+        let meta = Self::new(shared, Some(started.running));
         if let Err(error) = formation::begin(&meta, &fresh, &address).await {
             meta.shutdown().await;
             return Err(error);

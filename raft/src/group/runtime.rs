@@ -39,6 +39,24 @@ struct Own {
     ended: tokio::sync::Mutex<Option<oneshot::Receiver<()>>>,
 }
 
+/// Ends the member's tasks when it is dropped, and blocks until they are gone, unless one of them drops it. A process
+/// that ends while RocksDB still closes on another thread is aborted.
+pub(super) struct StopOnDrop(pub(super) GroupRuntime);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        let shared = &self.0.shared;
+        shared.stop.send_replace(true);
+        let Some(own) = &shared.own else { return };
+        let inside = Handle::try_current().is_ok_and(|current| current.id() == shared.handle.id());
+        let thread = own.thread.lock().take();
+        if let Some(thread) = thread.filter(|_| !inside) {
+            // Only the runtime itself could panic there, and nobody is left to hear of it.
+            let _ = thread.join();
+        }
+    }
+}
+
 /// A task that the member's threads poll, and that its caller still owns.
 struct Lent<F> {
     task: Arc<Mutex<Option<Pin<Box<F>>>>>,
@@ -129,19 +147,6 @@ impl GroupRuntime {
                 let _ = waiting.await;
             }
             *ended = None;
-        }
-    }
-
-    /// Ends every task, and blocks until they are gone, unless one of them calls it. Dropping the member waits this
-    /// way: a process that ends while RocksDB still closes on another thread is aborted.
-    pub(super) fn end_blocking(&self) {
-        self.shared.stop.send_replace(true);
-        let Some(own) = &self.shared.own else { return };
-        let inside = Handle::try_current().is_ok_and(|current| current.id() == self.shared.handle.id());
-        let thread = own.thread.lock().take();
-        if let Some(thread) = thread.filter(|_| !inside) {
-            // Only the runtime itself could panic there, and nobody is left to hear of it.
-            let _ = thread.join();
         }
     }
 }

@@ -46,11 +46,11 @@ impl MemberSlot {
         self.inner.read().identity
     }
 
-    /// The member; `None` before it has started and after its last handle was dropped. Do not keep the handle: it keeps
-    /// the member alive.
+    /// The member; `None` before it has started and after its last handle was dropped. The handle does not keep the
+    /// member running, but it keeps the directory locked, so do not keep it.
     pub fn member(&self) -> Option<Meta> {
         let state = self.inner.read();
-        state.member.upgrade().map(|shared| Meta { shared })
+        state.member.upgrade().map(|shared| Meta::new(shared, None))
     }
 
     /// The directory is open. The member answers who it is from now on, and nothing else yet.

@@ -20,7 +20,7 @@ use super::batcher::Proposed;
 use super::metrics::{GroupMetrics, Role};
 use super::options::{QUEUE, Timing};
 use super::router::Leadership;
-use super::runtime::GroupRuntime;
+use super::runtime::{GroupRuntime, StopOnDrop};
 use super::sequencer::{Destination, Sequencer};
 use super::{Engine, Meta, Shared};
 use crate::bucket::load::{self, Local};
@@ -132,6 +132,7 @@ async fn open(options: StandaloneOptions) -> Result<Meta, MetaError> {
     };
     let (proposals, proposed) = mpsc::channel(options.queue);
     let runtime = GroupRuntime::start(options.blocking)?;
+    let running = StopOnDrop(runtime.clone());
     let (standalone, failed) =
         Standalone::start(runtime, options.node, machine.clone(), destination, proposed);
     let shared = Arc::new(Shared {
@@ -150,7 +151,7 @@ async fn open(options: StandaloneOptions) -> Result<Meta, MetaError> {
         knowledge: options.knowledge,
         failed,
     });
-    let meta = Meta { shared };
+    let meta = Meta::new(shared, Some(running));
     if let Some(lease) = meta.store_lease() {
         tokio::select! {
             biased;
@@ -305,12 +306,6 @@ impl Standalone {
 
     fn has_ended(&self) -> bool {
         *self.stopping.borrow() || *self.ended.borrow()
-    }
-}
-
-impl Drop for Standalone {
-    fn drop(&mut self) {
-        self.runtime.end_blocking();
     }
 }
 

@@ -6,7 +6,7 @@ use millrace_api::id::{BasinId, NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::command::{CreateBasin, CreateMode, CreateStream, InitCell, Outcome};
 use millrace_raft::error::MetaError;
-use millrace_raft::group::{Blocking, Meta, MetaOptions, Role};
+use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot, Meta, MetaOptions, Role};
 
 fn options(dir: &std::path::Path, blocking: Blocking) -> MetaOptions {
     let mut options = MetaOptions::new(dir.join("meta"), NodeId(1));
@@ -147,6 +147,26 @@ async fn nothing_of_a_member_runs_on_when_its_last_handle_is_dropped() {
         assert_eq!(other.state().cell_id().unwrap(), Some(1));
         drop(other);
     }
+}
+
+/// Calls from other members and the correction of the member's address hold such a handle while they run.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handle_from_the_slot_does_not_keep_the_member_running() {
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = GroupRuntime::start(Blocking::Pool).unwrap();
+    let mut first = options(dir.path(), Blocking::Pool);
+    first.runtime = Some(runtime.clone());
+    let meta = Meta::open(first).await.unwrap();
+    let slot = MemberSlot::of(&meta);
+    let held = slot.member().unwrap();
+    runtime.spawn(async move {
+        let _held = held;
+        std::future::pending::<()>().await;
+    });
+
+    drop(meta);
+    assert!(slot.member().is_none());
+    Meta::open(options(dir.path(), Blocking::Pool)).await.unwrap();
 }
 
 /// Not a test of speed, but a way to see it: `cargo test -p millrace-raft --test raft group:: -- --ignored --nocapture`.
