@@ -7,6 +7,8 @@ import tempfile
 import unittest
 from contextlib import ExitStack
 from pathlib import Path
+from threading import Thread
+from unittest.mock import patch
 
 import followers
 import nats
@@ -41,6 +43,28 @@ class Acknowledgements(unittest.TestCase):
         stored = b'MSG stored.%d 1 26\r\n{"stream":"S7","seq":161}\r\n'
         said = b'INFO {"version":"2"}\r\n' + stored % 7 + b"PING\r\n" + stored % 7 + stored % 8
         self.assertEqual(self.counted(nats.STORED, said), [(7, 1), (7, 3), (8, 2)])
+
+
+class NatsStreams(unittest.TestCase):
+    def prepare(self, *replies: bytes) -> None:
+        """Creates one stream on a server that sends these replies in turn. An empty one is lost."""
+
+        def serve() -> None:
+            with listener.accept()[0] as server, server.makefile("rb") as lines:
+                requests = (line for line in lines if line.startswith(b"PUB"))
+                for reply, _ in zip(replies, requests, strict=False):
+                    server.sendall(reply and b"MSG made 1 %d\r\n%s\r\n" % (len(reply), reply))
+
+        with socket.create_server(("127.0.0.1", 0)) as listener, patch("wire.PATIENCE_SECONDS", 1):
+            Thread(target=serve, daemon=True).start()
+            nats.Nats().prepare(listener.getsockname()[1], Load("", warm_up=0, duration=0, streams=1))
+
+    def test_a_creation_is_repeated_after_a_lost_reply_and_without_peers(self) -> None:
+        self.prepare(b"", b'{"error":"no suitable peers"}', b'{"created":"2027-01-01"}')
+
+    def test_another_error_fails_the_run(self) -> None:
+        with self.assertRaisesRegex(RuntimeError, "insufficient storage"):
+            self.prepare(b'{"error":"insufficient storage"}', b'{"created":"2027-01-01"}')
 
 
 class Reports(unittest.TestCase):
