@@ -12,6 +12,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::age;
 use super::options::{self, MetaOptions};
@@ -55,14 +56,16 @@ impl Core {
             Some(runtime) => runtime.clone(),
             None => GroupRuntime::start(options.blocking)?,
         };
-        let started = runtime.handle().spawn(start(options)).await;
+        // Made before the first await, so that a cancelled start also waits for the databases to close.
+        let running = StopOnDrop(runtime.clone());
+        let started = AbortOnDropHandle::new(runtime.handle().spawn(start(options))).await;
         let started = started.map_err(|error| MetaError::Closed(error.to_string().into()));
         match started.and_then(|started| started) {
             Ok(parts) => {
                 let laggards = parts.purger.laggards();
                 runtime.spawn(parts.purger.run());
                 Ok(Started {
-                    running: StopOnDrop(runtime.clone()),
+                    running,
                     core: Self {
                         raft: parts.raft,
                         runtime,

@@ -134,7 +134,7 @@ impl Meta {
     /// On `Ok`, a group of one is led by this node, and a group that is formed from a peer list has its members. The
     /// latter takes until all of them have started. A member that joins an existing group may still wait to be added.
     ///
-    /// Cancel safe: dropped, nothing of the member runs on.
+    /// Cancel safe: dropping the future blocks until a database that is being opened is closed again.
     ///
     /// # Errors
     ///

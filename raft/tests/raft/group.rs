@@ -1,5 +1,8 @@
 //! A group of one, through its handle.
 
+use std::sync::Arc;
+
+use futures::FutureExt;
 use millrace_api::config::{BasinConfig, StreamConfig};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::{BasinId, NodeId, StreamId};
@@ -147,6 +150,32 @@ async fn nothing_of_a_member_runs_on_when_its_last_handle_is_dropped() {
         assert_eq!(other.state().cell_id().unwrap(), Some(1));
         drop(other);
     }
+}
+
+/// A stop signal during the start drops the future. The process crashes if it exits while RocksDB is still opening.
+#[tokio::test]
+async fn nothing_of_a_member_runs_on_when_its_opening_is_cancelled() {
+    let dir = tempfile::tempdir().unwrap();
+    let cancelled = options(dir.path(), Blocking::Pool);
+    let transport = cancelled.transport.clone();
+    let mut opening = Meta::open(cancelled);
+    assert!(opening.as_mut().now_or_never().is_none());
+    while !dir.path().join("meta").exists() {
+        tokio::task::yield_now().await;
+    }
+
+    drop(opening);
+    assert_eq!(Arc::strong_count(&transport), 1);
+    Meta::open(options(dir.path(), Blocking::Pool)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_cancelled_opening_does_not_continue_on_the_callers_threads() {
+    let dir = tempfile::tempdir().unwrap();
+    let opening = Meta::open(options(dir.path(), Blocking::Inline));
+    assert!(opening.now_or_never().is_none());
+    tokio::task::yield_now().await;
+    assert!(!dir.path().join("meta").exists());
 }
 
 /// Calls from other members and the correction of the member's address hold such a handle while they run.
