@@ -10,7 +10,7 @@ use millrace_metadata::error::StoreError;
 use openraft::StorageHelper;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
-use openraft::storage::RaftLogStorage;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -187,13 +187,23 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         incarnations,
     } = opened?;
     let held = log.held();
+    let unreadable = |error: std::io::Error| StoreError::io("read log", error);
+    let applied = machine.state().applied()?;
+    let vote = log.read_vote().await.map_err(unreadable)?;
+    // A leader's term is on disk in the log before any of its entries or snapshots is applied.
+    if vote.map(|vote| vote.leader_id.term) < applied.last.map(|at| at.term) {
+        let why = format!(
+            "the metadata log {} is missing or older than the state beside it. In a cluster, replace this node. \
+             Otherwise, restore the whole data directory or a backup",
+            options.dir.join("log").display()
+        );
+        return Err(MetaError::Unusable(why.into()));
+    }
     // Known from here on, before the member can vote or report an entry as stored.
     options.slot.introduce(identity);
-    let unreadable = |error: std::io::Error| StoreError::io("read log", error);
     let last = RaftLogStorage::get_log_state(&mut log)
         .await
         .map_err(unreadable)?;
-    let applied = machine.state().applied()?;
     let has = [
         last.last_log_id.map(|at| at.index),
         // A snapshot may have been installed just before a crash, with the log not yet truncated.

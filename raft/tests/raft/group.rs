@@ -11,6 +11,8 @@ use millrace_metadata::command::{CreateBasin, CreateMode, CreateStream, InitCell
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot, Meta, MetaOptions, Role};
 
+use crate::support::copy_dir;
+
 fn options(dir: &std::path::Path, blocking: Blocking) -> MetaOptions {
     let mut options = MetaOptions::new(dir.join("meta"), NodeId(1));
     options.blocking = blocking;
@@ -149,6 +151,36 @@ async fn nothing_of_a_member_runs_on_when_its_last_handle_is_dropped() {
         drop(meta);
         assert_eq!(other.state().cell_id().unwrap(), Some(1));
         drop(other);
+    }
+}
+
+/// Otherwise it elects itself in a term before that of its state, and cannot open what it then writes.
+#[tokio::test]
+async fn a_member_whose_log_is_missing_or_old_opens_only_when_the_log_is_put_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let [log, old, newest] = ["meta/log", "old", "newest"].map(|name| dir.path().join(name));
+    let open = || Meta::open(options(dir.path(), Blocking::Pool));
+    for copy in [&old, &newest] {
+        let meta = open().await.unwrap();
+        meta.propose(InitCell { cell_id: 7 }).await.unwrap();
+        meta.shutdown().await;
+        drop(meta);
+        copy_dir(&log, copy);
+    }
+
+    for (replacement, opens) in [(None, false), (Some(&old), false), (Some(&newest), true)] {
+        std::fs::remove_dir_all(&log).unwrap();
+        if let Some(replacement) = replacement {
+            copy_dir(replacement, &log);
+        }
+        // A refused start must not make the next one pass.
+        for _ in 0..2 {
+            match open().await {
+                Err(MetaError::Unusable(why)) if !opens => assert!(why.contains("meta/log"), "{why}"),
+                Ok(meta) if opens => meta.shutdown().await,
+                other => panic!("{replacement:?}: {:?}", other.map(drop)),
+            }
+        }
     }
 }
 
