@@ -10,7 +10,7 @@ use millrace_metadata::error::StoreError;
 use openraft::StorageHelper;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
-use openraft::storage::{RaftLogReader, RaftLogStorage};
+use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -187,23 +187,13 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         incarnations,
     } = opened?;
     let held = log.held();
-    let unreadable = |error: std::io::Error| StoreError::io("read log", error);
-    let applied = machine.state().applied()?;
-    let vote = log.read_vote().await.map_err(unreadable)?;
-    // A leader's term is on disk in the log before any of its entries or snapshots is applied.
-    if vote.map(|vote| vote.leader_id.term) < applied.last.map(|at| at.term) {
-        let why = format!(
-            "the metadata log {} is missing or older than the state beside it. In a cluster, replace this node. \
-             Otherwise, restore the whole data directory or a backup",
-            options.dir.join("log").display()
-        );
-        return Err(MetaError::Unusable(why.into()));
-    }
     // Known from here on, before the member can vote or report an entry as stored.
     options.slot.introduce(identity);
+    let unreadable = |error: std::io::Error| StoreError::io("read log", error);
     let last = RaftLogStorage::get_log_state(&mut log)
         .await
         .map_err(unreadable)?;
+    let applied = machine.state().applied()?;
     let has = [
         last.last_log_id.map(|at| at.index),
         // A snapshot may have been installed just before a crash, with the log not yet truncated.
@@ -265,11 +255,23 @@ fn open_stores(
     knowledge: Option<Arc<dyn Knowledge>>,
 ) -> Result<Opened, MetaError> {
     let dir = MetaDir::open(&path, owner)?;
+    let (log_path, identity) = (dir.log(), dir.identity());
+    let log = LogStore::open(&log_path, blocking)?;
+    let incarnations = Arc::new(Incarnations::open(dir.incarnations())?);
+    let machine = Machine::open(dir, blocking, knowledge)?;
+    if !log.reconcile_vote(&machine)? {
+        let why = format!(
+            "the metadata log {} is missing or older than the state beside it. In a cluster, replace this node. \
+             Otherwise, restore the whole data directory or a backup",
+            log_path.display()
+        );
+        return Err(MetaError::Unusable(why.into()));
+    }
     Ok(Opened {
-        log: LogStore::open(&dir.log(), blocking)?,
-        identity: dir.identity(),
-        incarnations: Arc::new(Incarnations::open(dir.incarnations())?),
-        machine: Machine::open(dir, blocking, knowledge)?,
+        log,
+        machine,
+        identity,
+        incarnations,
     })
 }
 

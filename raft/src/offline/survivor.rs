@@ -73,8 +73,8 @@ impl Drop for Scratch {
 }
 
 impl Survivor {
-    /// Reads the metadata directory of `node`. Its vote, log and rows stay as they are. The caller keeps other processes
-    /// away from it. Blocks.
+    /// Reads the metadata directory of `node`. Changes nothing in it that the member's next start would not. The caller
+    /// keeps other processes away from it. Blocks.
     pub fn open(dir: &Path, node: NodeId) -> Result<Self, MetaError> {
         finish_replacement(dir)?;
         if !dir.exists() {
@@ -86,6 +86,8 @@ impl Survivor {
         let identity = opened.identity();
         let log = LogStore::open(&opened.log(), Blocking::Inline)?;
         let original = Machine::open(opened, Blocking::Inline, None)?;
+        // A lost log is no obstacle here: the state may be the only copy left.
+        log.reconcile_vote(&original)?;
         finish_install(&original)?;
 
         let scratch = Scratch(beside(dir, ".draft"));

@@ -17,6 +17,7 @@ use crate::codec::log::log_id_at;
 use crate::group::{Blocking, Log, Meta, MetaOptions, StandaloneOptions};
 use crate::store::dir::{MetaDir, replacement};
 use crate::store::log::LogStore;
+use crate::store::machine::Machine;
 use crate::testing::harness::{create_basin, create_stream};
 use crate::types::Entry;
 
@@ -160,6 +161,36 @@ async fn a_survivor_keeps_entries_that_it_does_not_know_to_be_committed() {
     assert!(meta.applied_index() > 1000);
     stop(meta).await;
     assert_eq!(Survivor::open(&original, NODE).unwrap().committed, last.index);
+}
+
+/// A member that is killed after it has stored a snapshot, and before it has saved the sender's vote.
+#[tokio::test]
+async fn a_snapshot_from_a_later_term_than_the_vote_does_not_count_as_a_lost_log() {
+    for dry_run in [true, false] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, sender) = (root.path().join("meta"), root.path().join("sender"));
+        stop(used(&dir).await).await;
+        stop(used(&sender).await).await;
+        for stream in 2..5 {
+            let meta = open(&sender).await;
+            let create = create_stream(&format!("s{stream}"), stream);
+            meta.propose(create).await.unwrap();
+            stop(meta).await;
+        }
+        let machine = Machine::open(MetaDir::open(&sender, NODE).unwrap(), Blocking::Inline, None).unwrap();
+        machine.build().unwrap();
+        drop(machine);
+        std::fs::rename(sender.join("snapshots"), dir.join("snapshots")).unwrap();
+
+        if dry_run {
+            Survivor::open(&dir, NODE).unwrap();
+        }
+        for _ in 0..2 {
+            let meta = open(&dir).await;
+            assert!(has(&meta, 4));
+            stop(meta).await;
+        }
+    }
 }
 
 #[tokio::test]

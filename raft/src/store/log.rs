@@ -22,6 +22,7 @@ use crate::codec::log::{decode_entry, decode_log_id, decode_vote, encode_entry, 
 use crate::store::blocking::Blocking;
 use crate::store::flusher::Flusher;
 use crate::store::log_db::LogDb;
+use crate::store::machine::Machine;
 use crate::store::rocks;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
@@ -189,6 +190,36 @@ impl LogStore {
         self.inner.db.sync_with_proof()
     }
 
+    /// Returns whether the vote is as new as the state of `machine`. If not, the log is missing or an old copy.
+    ///
+    /// A received snapshot is stored before its sender's vote, so a crash can leave one from a later term. The vote is
+    /// then raised to that term. Call this before the snapshot is installed. Blocks.
+    pub(crate) fn reconcile_vote(&self, machine: &Machine) -> Result<bool, StoreError> {
+        let term = self.vote()?.map(|vote| vote.leader_id.term);
+        if term < machine.state().applied()?.last.map(|last| last.term) {
+            return Ok(false);
+        }
+        let received = machine.newest().and_then(|snapshot| snapshot.last());
+        if let Some(last) = received.filter(|last| term < Some(last.term)) {
+            // That node has already won that term, so this vote cannot elect another.
+            self.write_vote(&Vote::new(last.term, last.node))?;
+        }
+        Ok(true)
+    }
+
+    fn vote(&self) -> Result<Option<Vote>, StoreError> {
+        self.get(VOTE)?
+            .map(|bytes| decode_vote(&bytes).map_err(|error| error.in_store("vote")))
+            .transpose()
+    }
+
+    fn write_vote(&self, vote: &Vote) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.family(SYSTEM)?, VOTE, encode_vote(vote));
+        self.inner.db.write(batch)?;
+        self.inner.db.sync_with_proof()
+    }
+
     fn delete_after(&self, last: Option<LogId>) -> Result<(), StoreError> {
         let from = last.map_or(0, |last| last.index + 1);
         let mut batch = WriteBatch::default();
@@ -231,9 +262,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let vote = self.get(VOTE)?;
-        let decoded = vote.map(|bytes| decode_vote(&bytes).map_err(|error| error.in_store("vote")));
-        Ok(decoded.transpose()?)
+        Ok(self.vote()?)
     }
 }
 
@@ -254,15 +283,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let store = self.clone();
-        let bytes = encode_vote(vote);
-        let save = move || {
-            let mut batch = WriteBatch::default();
-            batch.put_cf(store.family(SYSTEM)?, VOTE, bytes);
-            store.inner.db.write(batch)?;
-            store.inner.db.sync_with_proof()
-        };
-        Ok(self.inner.blocking.run(save).await?)
+        let (store, vote) = (self.clone(), *vote);
+        Ok(self.inner.blocking.run(move || store.write_vote(&vote)).await?)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
