@@ -357,7 +357,9 @@ class Power(unittest.TestCase):
                 list(clients.map(append, ["kept", "lost"] * 8))
             return chunks_with(b"kept record") & chunks_with(b"lost record")
 
-        append("lost")
+        # The repair takes a missing chunk for an unfinished write unless four more follow it.
+        for _ in range(4):
+            append("lost")
         self.live.wait("the streams share a chunk", share_a_chunk)
         tail = self.live.api("GET", "streams/kept/records/tail")
         self.live.kill()
