@@ -194,6 +194,27 @@ async fn a_snapshot_from_a_later_term_than_the_vote_does_not_count_as_a_lost_log
 }
 
 #[tokio::test]
+async fn a_lost_log_is_refused_despite_a_snapshot_but_can_be_recovered() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("meta");
+    stop(used(&dir).await).await;
+    let machine = Machine::open(MetaDir::open(&dir, NODE).unwrap(), Blocking::Inline, None).unwrap();
+    machine.build().unwrap();
+    drop(machine);
+    std::fs::remove_dir_all(dir.join("log")).unwrap();
+
+    Survivor::open(&dir, NODE).unwrap();
+    let refused = Meta::open(MetaOptions::new(&dir, NODE)).await.err().unwrap();
+    assert!(refused.to_string().contains("is missing or older"), "{refused}");
+
+    let survivor = Survivor::open(&dir, NODE).unwrap();
+    survivor.replace(&founder(), 1000, "-before", b"").unwrap();
+    let meta = open(&dir).await;
+    assert!(has(&meta, 1));
+    stop(meta).await;
+}
+
+#[tokio::test]
 async fn an_interrupted_replacement_leaves_the_original_or_the_new_directory() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("meta");
