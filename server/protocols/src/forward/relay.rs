@@ -39,8 +39,7 @@ use super::{
     take_announcement,
 };
 use crate::grpc::trailers;
-use crate::http::durable::sse::LIFETIME_MIN;
-use crate::http::{frames, sse};
+use crate::http::{durable, frames, sse};
 use crate::intake::Unreceived;
 use crate::web::media;
 
@@ -408,9 +407,12 @@ impl Relay {
         let began = Instant::now();
         let drained = async {
             self.access.drained().await;
-            if self.shape.framing == Some(Framing::DurableEvents) {
-                let _ = timeout_at(began + LIFETIME_MIN, self.access.refusing()).await;
-            }
+            let lifetime_min = match self.shape.framing {
+                Some(Framing::DurableEvents) => durable::sse::LIFETIME_MIN,
+                Some(Framing::Events) => sse::LIFETIME_MIN,
+                _ => return,
+            };
+            let _ = timeout_at(began + lifetime_min, self.access.refusing()).await;
         };
         let (mut drained, mut stops) = (pin!(drained.fuse()), false);
         // TanStack's reader fails if a response ends before its first `control` event.

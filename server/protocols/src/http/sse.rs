@@ -3,10 +3,13 @@
 //! A reader that began at the tail of an empty stream also resumes with a `reset`. A read with `count`, `bytes` or
 //! `until` that matches no record of the new stream stops without one.
 
+use std::time::Duration;
+
 use axum::extract::Query;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use bytes::Bytes;
+use futures::FutureExt;
 use millrace_api::json::Format;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -18,10 +21,16 @@ use millrace_server_service::access::Access;
 use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
 use millrace_server_service::operations::{Form, ReadSession, Rendering, SharedBatch};
 use millrace_server_service::session::read::{self, Encode};
+use tokio::time::{Instant, timeout_at};
 
 use super::read::{json_capacity, parts};
 use super::{headers, links};
+use crate::listener::LAST_CALL;
 use crate::web::failure::{Failure, error_body};
+
+/// A stopping node ends no response that is younger than this. S2's TypeScript SDK gives up after three error events without
+/// a record, and each of its retries can reach the same node for as long as that keeps idle connections.
+pub(crate) const LIFETIME_MIN: Duration = LAST_CALL;
 
 /// The ID of the last event that a returning client has seen. `EventSource` polyfills send it in the query.
 pub(super) fn last_event_id(request: &Parts) -> Result<Option<LastEventId>, Failure> {
@@ -195,6 +204,7 @@ pub(super) async fn run(
     mut events: Events,
     output: Output,
 ) -> Result<(), Broken> {
+    let began = Instant::now();
     if events.is_reset {
         output.send(sse::RESET_EVENT.into()).await?;
     }
@@ -214,6 +224,9 @@ pub(super) async fn run(
     match read::run(&frontend, session, &output, events).await? {
         None => output.send(done()).await,
         Some(error) => {
+            if frontend.drained().now_or_never().is_some() {
+                let _ = Box::pin(timeout_at(began + LIFETIME_MIN, frontend.aborted())).await;
+            }
             frontend.session_failed((&error).into());
             output.send(failed(&error)).await
         }

@@ -67,7 +67,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long idle connections are kept after a stop has begun. A request that was on its way is still answered, and the
 /// answer says that the connection ends. A client that finds a closed connection does not know whether its request was
 /// applied.
-const LAST_CALL: Duration = Duration::from_millis(500);
+pub(crate) const LAST_CALL: Duration = Duration::from_millis(500);
 
 /// A port that is served. Dropping this closes the port and all connections.
 pub struct Server {

@@ -241,29 +241,40 @@ async fn a_request_that_still_waits_at_the_stop_timeout_is_told_that_it_was_not_
 }
 
 #[tokio::test]
-async fn a_stop_ends_no_durable_events_within_their_first_second() {
-    for begins_first in [true, false] {
+async fn a_stop_ends_no_events_so_soon_that_their_client_gives_up() {
+    let protocols = [
+        ("/b/BASIN/v1/stream/s?offset=-1&live=sse", "event: control", 1000),
+        ("/v1/streams/s/records?seq_num=0", "server_draining", 500),
+    ];
+    for (begins_first, (path, event, lifetime_ms)) in [true, false]
+        .into_iter()
+        .flat_map(|begins_first| protocols.map(|it| (begins_first, it)))
+    {
         let mut node = TestNode::start(|it| it.stop_timeout = Some(PATIENCE * 5));
         let (api, network, addr) = (Api::on(&node).await, Env::system().network, node.addr.to_string());
         send(&api, "PUT s", &[JSON], "1").await.expect(201);
-        let mut io = network.connect(&addr).await.unwrap();
-        let line = format!("GET /b/{}/v1/stream/s?offset=-1&live=sse HTTP/1.1\r\n", api.basin);
+        let (mut io, basin) = (network.connect(&addr).await.unwrap(), api.basin.to_string());
+        let line = format!("GET {} HTTP/1.1\r\n", path.replace("BASIN", &basin));
         io.write_all(line.as_bytes()).await.unwrap();
         if !begins_first {
             node.begin_stop();
             eventually("the port refuses", async || network.connect(&addr).await.is_err()).await;
         }
         let (began, mut response) = (tokio::time::Instant::now(), String::new());
-        io.write_all(b"host: localhost\r\n\r\n").await.unwrap();
+        let rest = format!("host: localhost\r\ns2-basin: {basin}\r\naccept: text/event-stream\r\n\r\n");
+        io.write_all(rest.as_bytes()).await.unwrap();
         io.read_u8().await.unwrap();
         if begins_first {
             node.begin_stop();
         }
         io.read_to_string(&mut response).await.unwrap();
         assert!(
-            response.contains("event: control") && response.ends_with("0\r\n\r\n"),
+            response.contains(event) && response.ends_with("0\r\n\r\n"),
             "{response}"
         );
-        assert!(began.elapsed() > Duration::from_secs(1), "{begins_first}");
+        assert!(
+            began.elapsed() >= Duration::from_millis(lifetime_ms),
+            "{path}, {begins_first}"
+        );
     }
 }

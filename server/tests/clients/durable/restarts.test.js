@@ -2,11 +2,12 @@
 // All proxies are in front of the same nodes at once, so they share the restarts and the rate.
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { AppendInput, AppendRecord, S2 } from "@s2-dev/streamstore";
 import { beforeAll, describe, expect, test } from "vitest";
 import { ADAPTERS } from "./adapters.js";
 import { startHaproxy } from "./haproxy.js";
 import { startNginx } from "./nginx.js";
-import { clusterCommand, eventually, FULL, startCell } from "./support.js";
+import { BASIN, clusterCommand, eventually, FULL, startCell } from "./support.js";
 import { Traffic } from "./traffic.js";
 
 const [ROUNDS, APPENDS_PER_SECOND, WRITERS] = FULL ? [Number(process.env.ROUNDS), 1000, 5] : [1, 100, 1];
@@ -138,5 +139,25 @@ describe("a supervised node", async () => {
     await allProgress();
     // The writers catch up, so that the next restart meets the full rate.
     if (FULL) await sleep(3000);
+  });
+
+  test("S2's SDK keeps reading events although its retries find idle connections to the stopping node", async () => {
+    const proxy = routes.HAProxy.origin;
+    const basin = new S2({ accessToken: "local", endpoints: { account: proxy, basin: proxy } }).basin(BASIN);
+    await basin.streams.create({ stream: "quiet" });
+    const stream = basin.stream("quiet", { forceTransport: "fetch" });
+    const append = (body) => stream.append(AppendInput.create([AppendRecord.string({ body })]));
+    await append("before");
+    const records = (await stream.readSession({ start: { from: { seqNum: 0 } } }))[Symbol.asyncIterator]();
+    expect((await records.next()).value.body).toBe("before");
+    // A reader that is younger than this would outlast the idle connections.
+    await sleep(LAST_CALL_MS);
+    await Promise.all([1, 2, 3, 4].map(() => stream.checkTail()));
+    const before = starts();
+    node.signal("SIGHUP");
+    await eventually(() => expect(starts()).toBe(before + 1));
+    await append("after");
+    expect((await records.next()).value.body).toBe("after");
+    await records.return();
   });
 });
