@@ -9,6 +9,7 @@ use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::kv::Read;
 use millrace_wal::MemoryStore;
 use openraft::EntryPayload;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use super::draft::copy_rows;
 use super::*;
@@ -19,7 +20,7 @@ use crate::store::dir::{MetaDir, replacement};
 use crate::store::log::LogStore;
 use crate::store::machine::Machine;
 use crate::testing::harness::{create_basin, create_stream};
-use crate::types::Entry;
+use crate::types::{Entry, Vote};
 
 const NODE: NodeId = NodeId(3);
 
@@ -191,6 +192,39 @@ async fn a_snapshot_from_a_later_term_than_the_vote_does_not_count_as_a_lost_log
             stop(meta).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_snapshot_only_raises_the_vote_to_that_of_its_leader() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, sender, leader) = (root.path().join("meta"), root.path().join("sender"), NodeId(2));
+    for _ in 0..3 {
+        stop(Meta::open(MetaOptions::new(&sender, leader)).await.unwrap()).await;
+    }
+    let machine_of = |dir, node| Machine::open(MetaDir::open(dir, node).unwrap(), Blocking::Inline, None);
+    machine_of(&sender, leader).unwrap().build().unwrap();
+    stop(open(&dir).await).await;
+    std::fs::rename(sender.join("snapshots"), dir.join("snapshots")).unwrap();
+    let machine = machine_of(&dir, NODE).unwrap();
+    let mut log = LogStore::open(&dir.join("log"), Blocking::Inline).unwrap();
+    let snapshot = machine.newest().unwrap();
+    let last = snapshot.last().unwrap();
+    let (old, raised) = (Vote::new(last.term - 1, NODE.0), Vote::new(last.term, leader.0));
+    let vote_after = async |mut log: LogStore, vote| {
+        log.save_vote(&vote).await.unwrap();
+        let is_accepted = log.reconcile_vote(&machine).unwrap();
+        log.read_vote().await.unwrap().filter(|_| is_accepted)
+    };
+
+    assert_eq!(vote_after(log.clone(), old).await, Some(raised));
+    let later = Vote::new_committed(last.term, NODE.0);
+    assert_eq!(vote_after(log.clone(), later).await, Some(later));
+
+    machine.install(&snapshot.meta().unwrap(), &snapshot).unwrap();
+    assert_eq!(vote_after(log.clone(), old).await, None, "an old copy of the log");
+    // As a start of a2e026f leaves it.
+    log.purge(log_id_at(last)).await.unwrap();
+    assert_eq!(vote_after(log.clone(), old).await, Some(raised));
 }
 
 #[tokio::test]

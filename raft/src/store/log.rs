@@ -18,7 +18,9 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use rocksdb::{ColumnFamily, DB, Direction, IteratorMode, WriteBatch};
 
-use crate::codec::log::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote};
+use crate::codec::log::{
+    decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote, log_id_at,
+};
 use crate::store::blocking::Blocking;
 use crate::store::flusher::Flusher;
 use crate::store::log_db::LogDb;
@@ -196,12 +198,15 @@ impl LogStore {
     /// then raised to that term. Call this before the snapshot is installed. Blocks.
     pub(crate) fn reconcile_vote(&self, machine: &Machine) -> Result<bool, StoreError> {
         let term = self.vote()?.map(|vote| vote.leader_id.term);
-        if term < machine.state().applied()?.last.map(|last| last.term) {
+        let applied = machine.state().applied()?.last;
+        let received = machine.newest().and_then(|snapshot| snapshot.last());
+        // Releases up to a2e026f installed it under the old vote, and then purged the log through it.
+        let was_installed = applied == received && self.log_id(PURGED, "purged")? == received.map(log_id_at);
+        if term < applied.map(|last| last.term) && !was_installed {
             return Ok(false);
         }
-        let received = machine.newest().and_then(|snapshot| snapshot.last());
         if let Some(last) = received.filter(|last| term < Some(last.term)) {
-            // That node has already won that term, so this vote cannot elect another.
+            // A quorum has already granted this vote, so it cannot elect anyone else.
             self.write_vote(&Vote::new(last.term, last.node))?;
         }
         Ok(true)
