@@ -415,8 +415,8 @@ impl Relay {
             let _ = timeout_at(began + lifetime_min, self.access.refusing()).await;
         };
         let (mut drained, mut stops) = (pin!(drained.fuse()), false);
-        // TanStack's reader fails if a response ends before its first `control` event.
-        let mut may_stop = self.shape.framing != Some(Framing::DurableEvents);
+        // The first event tells a reader of the tail where to resume. TanStack's reader fails without one.
+        let mut may_stop = false;
         // A complete response may be followed by a reset, which only stops the upload.
         while !body.is_end_stream() {
             if stops && unsent.boundary.as_ref().is_none_or(Boundary::is_reached) {

@@ -57,11 +57,18 @@ pub async fn run<E: Encode + 'static>(
     let mut drained = pin!(frontend.drained());
     loop {
         output.taken().await;
+        let is_resumable = reading.session.is_resumable();
         // Boxed, so that the many sessions that wait at the tail have no room for it.
-        let next = Box::pin(reading.session.next());
+        let next = Box::pin(async {
+            tokio::select! {
+                biased;
+                () = frontend.refusing(), if !is_resumable => Some(Err(ServiceError::draining())),
+                event = reading.session.next() => event,
+            }
+        });
         let event = tokio::select! {
             biased;
-            () = drained.as_mut() => Some(Err(ServiceError::draining())),
+            () = drained.as_mut(), if is_resumable => Some(Err(ServiceError::draining())),
             why = &mut reading.ending => Some(Err(why)),
             event = next => event.map(|event| event.map_err(|error| frontend.redact_error(error))),
         };

@@ -278,3 +278,42 @@ async fn a_stop_ends_no_events_so_soon_that_their_client_gives_up() {
         );
     }
 }
+
+/// Otherwise its next session would start at a later tail, and skip the records in between.
+#[tokio::test]
+async fn a_stopping_node_tells_a_new_reader_of_the_tail_where_it_starts() {
+    let (events, s2s) = ("accept: text/event-stream", "content-type: s2s/proto");
+    let readers = [
+        ("tail_offset=0", events, r#""tail":{"seq_num":1"#),
+        ("seq_num=9&clamp=true", events, r#""tail":{"seq_num":1"#),
+        ("tail_offset=1", s2s, "the last record"),
+    ];
+    let mut node = TestNode::start(|it| it.stop_timeout = Some(PATIENCE * 5));
+    let (api, network, addr) = (Api::on(&node).await, Env::system().network, node.addr.to_string());
+    send(&api, "PUT s", &[JSON], r#""the last record""#)
+        .await
+        .expect(201);
+    let mut open = Vec::new();
+    for (query, ..) in readers {
+        let mut io = network.connect(&addr).await.unwrap();
+        let line = format!("GET /v1/streams/s/records?{query} HTTP/1.1\r\n");
+        io.write_all(line.as_bytes()).await.unwrap();
+        open.push(io);
+    }
+    node.begin_stop();
+    eventually("the port refuses", async || network.connect(&addr).await.is_err()).await;
+    for (mut io, (query, protocol, position)) in open.into_iter().zip(readers) {
+        let rest = format!("host: localhost\r\ns2-basin: {}\r\n{protocol}\r\n\r\n", api.basin);
+        io.write_all(rest.as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        timeout(PATIENCE, io.read_to_end(&mut response))
+            .await
+            .unwrap()
+            .unwrap();
+        let response = String::from_utf8_lossy(&response);
+        assert!(
+            response.contains(position) && response.contains("server_draining"),
+            "{query}: {response}"
+        );
+    }
+}

@@ -60,8 +60,10 @@ impl ReadSession {
                 break Some(event);
             }
         };
-        if matches!(event, Some(Err(_))) {
-            self.phase = Phase::Ended;
+        match event {
+            Some(Err(_)) => self.phase = Phase::Ended,
+            Some(Ok(ReadEvent::Batch(_) | ReadEvent::Heartbeat { .. })) => self.is_resumable = true,
+            Some(Ok(ReadEvent::KeepAlive { .. })) | None => {}
         }
         if let Some(span) = self.until_first.take() {
             // What is fetched ahead is for later events.

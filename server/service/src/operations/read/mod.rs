@@ -75,6 +75,9 @@ pub struct ReadSession {
     seek: Seek,
     /// The first record to deliver; a walk through chunks may start before it.
     wanted: FirstRecord,
+    /// Whether the client could continue in a new session without a gap. After a start that depends on the tail, it
+    /// first needs an event with a position.
+    is_resumable: bool,
     remaining: Remaining,
     phase: Phase,
     extent: Extent,
@@ -173,6 +176,7 @@ impl ReadSession {
             resolved,
             seek: Seek::SeqNum(0),
             wanted: FirstRecord::default(),
+            is_resumable: !request.clamp && !matches!(request.start, ReadStart::TailOffset(_)),
             remaining: Remaining::new(&request.limits),
             phase: if request.may_follow() {
                 Phase::CatchingUp
@@ -222,6 +226,10 @@ impl ReadSession {
     /// The next record of a session that did not start at a timestamp.
     pub fn position(&self) -> SeqNum {
         self.wanted.seq_num
+    }
+
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.is_resumable
     }
 
     /// Whether every node could resume this session from an event ID with the stream's tag.
