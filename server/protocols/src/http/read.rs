@@ -60,7 +60,10 @@ pub(super) async fn respond(
     call.read_stream_config(headers)?;
     match media::read_protocol(headers) {
         Protocol::S2s => session(&call, basin, stream, query, headers).await,
-        Protocol::EventStream => events(&call, basin, stream, query, parts).await,
+        Protocol::EventStream => match events(&call, basin, stream, query, parts).await {
+            Err(failure) if failure.is_temporary() && sse::is_event_source(parts) => Ok(failure.into_event()),
+            result => result,
+        },
         Protocol::Unary(encoding) => unary(&call, basin, stream, query, headers, encoding).await,
     }
 }

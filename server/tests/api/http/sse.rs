@@ -5,6 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::http::support::{Api, PATIENCE, Reply, events_through};
+use crate::node::TestNode;
 
 #[derive(Debug, Default, PartialEq)]
 struct Event {
@@ -111,6 +112,40 @@ async fn api_138_a_returning_client_gets_the_rest() {
     let max = u64::MAX;
     let unlimited = request(&api, &format!("{path}?seq_num=0")).header("last-event-id", format!("{max},1,9"));
     Reply::of(unlimited).await.expect(416);
+}
+
+/// It would give up for good after an error status.
+#[tokio::test]
+async fn an_event_source_gets_a_temporary_error_as_an_event() {
+    let limits = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&limits, "[basins.'*']\nsessions = 1").unwrap();
+    let node = TestNode::start(|it| {
+        (it.limits, it.basin_domain) = (Some(limits.path().into()), Some("localhost".into()));
+    });
+    let api = Api::on(&node).await;
+    let path = api.stream().await;
+    let _first = request(&api, &path)
+        .send()
+        .await
+        .unwrap()
+        .error_for_status()
+        .unwrap();
+    Reply::of(request(&api, &path)).await.expect(429);
+    let browser = api
+        .client
+        .get(format!("{}/v1{path}", node.url()))
+        .header("host", format!("{}.localhost", api.basin))
+        .header("accept", "text/event-stream");
+    let text = browser
+        .send()
+        .await
+        .unwrap()
+        .error_for_status()
+        .unwrap()
+        .text()
+        .await
+        .unwrap();
+    assert_eq!(parse(&text)[0].json()["code"], "rate_limited");
 }
 
 /// `EventSource` comes back three seconds after any end but this one.
