@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::read::{InvalidRead, ReadQuery, ReadRequest, ReadStart};
+use millrace_api::read::{InvalidRead, ReadQuery, ReadRequest};
 use millrace_api::s2s::Compression;
 use millrace_api::scan::ScanError;
 use millrace_server_base::error::ServiceError;
@@ -123,8 +123,7 @@ async fn events(
     }
     let mut events = sse::Events::new(format, seen.filter(|_| !is_reset));
     events.is_reset = is_reset;
-    events.start =
-        (seen.is_none() && matches!(request.start, ReadStart::TailOffset(_))).then(|| session.position());
+    events.start = (!session.is_resumable()).then(|| session.position());
     events.stream_tag =
         (sse::is_event_source(parts) && session.may_tag_event_ids()).then(|| session.tags().own);
     // Boxed, because a future has room for its arguments twice.

@@ -225,6 +225,28 @@ async fn events_after(url: &str, id: &str) -> (String, String) {
 }
 
 #[tokio::test]
+async fn a_reader_that_started_at_the_tail_resumes_there() {
+    let api = Api::new().await;
+    for start in [
+        "tail_offset=0",
+        "seq_num=99&clamp=true",
+        "timestamp=9999999999999&clamp=true",
+    ] {
+        let records = api.stream().await;
+        api.append(&records, &["before"]).await;
+        let link = link(&api, &records, Value::Null).await;
+        let url = format!("{}&{start}", link.replace("&seq_num=0", ""));
+        let (_, id) = events_after(&url, "").await;
+        api.append(&records, &["meanwhile"]).await;
+        let (events, _) = events_after(&url, &id).await;
+        assert!(
+            events.contains("meanwhile") && !events.contains("before"),
+            "{start}: {events}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_reader_resumes_after_its_event_unless_the_stream_was_recreated() {
     let node = TestNode::start(|settings| {
         settings.deletion_grace = Some(Duration::from_millis(1));

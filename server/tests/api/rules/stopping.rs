@@ -288,11 +288,22 @@ async fn a_stopping_node_tells_a_new_reader_of_the_tail_where_it_starts() {
         ("seq_num=9&clamp=true", events, r#""tail":{"seq_num":1"#),
         ("tail_offset=1", s2s, "the last record"),
     ];
-    let mut node = TestNode::start(|it| it.stop_timeout = Some(PATIENCE * 5));
+    // The limit would keep each reader waiting for longer than the stop may take.
+    let limits = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&limits, "[basins.'*']\nread-bytes = '1kB'").unwrap();
+    let mut node = TestNode::start(|it| {
+        (it.stop_timeout, it.limits) = (Some(Duration::from_secs(9)), Some(limits.path().into()));
+    });
     let (api, network, addr) = (Api::on(&node).await, Env::system().network, node.addr.to_string());
     send(&api, "PUT s", &[JSON], r#""the last record""#)
         .await
         .expect(201);
+    // A stopping forwarder cannot shorten the owner's wait.
+    if !crate::cell::is_forwarded() {
+        let large = json!("x".repeat(100_000)).to_string();
+        send(&api, "PUT large", &[JSON], &large).await.expect(201);
+        get(&api, "large").await.expect(200);
+    }
     let mut open = Vec::new();
     for (query, ..) in readers {
         let mut io = network.connect(&addr).await.unwrap();

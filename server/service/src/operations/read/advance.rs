@@ -10,7 +10,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitedSession;
 use millrace_server_channel::message::{ReadReply, Refusal};
 use millrace_wal::Frame;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Phase, ReadSession, Setbacks, Source, storage};
 use crate::operations::fan_out::Asked;
@@ -44,12 +44,19 @@ impl ReadSession {
     ///
     /// Cancel safe: what was not returned is returned by the next call.
     pub async fn next(&mut self) -> Option<Result<ReadEvent, ServiceError>> {
-        if let Some(delay) = self.read_limits().and_then(LimitedSession::read_delay) {
+        // Telling a new reader where the tail is reads nothing.
+        let limits = self.read_limits().filter(|_| self.is_resumable || self.is_owed());
+        if let Some(delay) = limits.and_then(LimitedSession::read_delay) {
             if !self.source.is_stored() {
                 // No budget would count them meanwhile, and the owner has them.
                 self.frames.clear();
             }
-            Box::pin(sleep(delay)).await;
+            if self.is_resumable {
+                Box::pin(sleep(delay)).await;
+            } else {
+                // A stop waits for this event.
+                let _ = Box::pin(timeout(delay, self.frontend.drained())).await;
+            }
             self.give_owner_time();
         }
         let event = loop {

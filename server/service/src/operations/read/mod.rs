@@ -75,8 +75,6 @@ pub struct ReadSession {
     seek: Seek,
     /// The first record to deliver; a walk through chunks may start before it.
     wanted: FirstRecord,
-    /// Whether the client could continue in a new session without a gap. After a start that depends on the tail, it
-    /// first needs an event with a position.
     is_resumable: bool,
     remaining: Remaining,
     phase: Phase,
@@ -176,7 +174,7 @@ impl ReadSession {
             resolved,
             seek: Seek::SeqNum(0),
             wanted: FirstRecord::default(),
-            is_resumable: !request.clamp && !matches!(request.start, ReadStart::TailOffset(_)),
+            is_resumable: true,
             remaining: Remaining::new(&request.limits),
             phase: if request.may_follow() {
                 Phase::CatchingUp
@@ -223,12 +221,14 @@ impl ReadSession {
         self.record().durable_settings().into_owned().tags
     }
 
-    /// The next record of a session that did not start at a timestamp.
+    /// The next record of a session that did not start at a timestamp, or was clamped.
     pub fn position(&self) -> SeqNum {
         self.wanted.seq_num
     }
 
-    pub(crate) fn is_resumable(&self) -> bool {
+    /// Whether the client could continue in a new session without a gap. After a start that depends on the tail, it
+    /// first needs an event with a position.
+    pub fn is_resumable(&self) -> bool {
         self.is_resumable
     }
 
@@ -299,6 +299,7 @@ impl ReadSession {
         if (beyond && !clamped) || ((at_tail || clamped) && !may_be_empty) {
             return Err(Failed::Service(ServiceError::ReadPastTail { tail }));
         }
+        self.is_resumable = !clamped && !matches!(request.start, ReadStart::TailOffset(_));
         self.seek = if clamped || at_tail {
             Seek::SeqNum(tail.seq_num)
         } else {
