@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::{Stream, StreamExt, poll};
+use millrace_api::read::{ReadRequest, ReadStart};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
 use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
@@ -280,4 +281,47 @@ async fn a_session_keeps_no_answer_while_it_waits_for_its_rate() {
             "{event:?}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_throttled_reader_of_the_tail_gets_its_position_at_once_but_no_records() {
+    let ((node, _file), name) = (limited("[basins.'*']\nread-bytes = 1").await, stream("live"));
+    node.create(&name).await.unwrap();
+    node.append(&name, &[&[b'x'; 1000]]).await.unwrap();
+    let access = access(&node).await;
+    let open = async |start| {
+        let request = ReadRequest {
+            start,
+            ..from_start()
+        };
+        access.read_session(&node.basin, &name, request).await.unwrap()
+    };
+    next(&mut *open(ReadStart::SeqNum(0)).await).await;
+    let mut session = open(ReadStart::TailOffset(0)).await;
+    node.append(&name, &[b"x"]).await.unwrap();
+
+    let began = Instant::now();
+    let event = next(&mut session).await;
+    assert!(
+        matches!(&event, Some(ReadEvent::Heartbeat { tail, .. }) if tail.seq_num == 1),
+        "{event:?}"
+    );
+    assert!(began.elapsed() < WAIT);
+    assert!(matches!(next(&mut session).await, Some(ReadEvent::Batch(_))));
+    assert!(began.elapsed() > WAIT);
+}
+
+/// The records remain for a while, but only for readers that began before the trim.
+#[tokio::test(start_paused = true)]
+async fn a_new_follower_of_a_fully_trimmed_stream_gets_no_trimmed_records() {
+    let (node, name) = (Running::in_memory(env(), |_| {}).await, stream("live"));
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"trimmed"]).await.unwrap();
+    node.trim(&name, u64::MAX).await;
+    let mut response = response(&node, node.session(&name, None).await.unwrap()).await;
+    for _heartbeat in 0..2 {
+        assert_eq!(response.next().await.unwrap(), "0");
+    }
+    node.append(&name, &[b"new"]).await.unwrap();
+    assert_eq!(response.next().await.unwrap(), "1");
 }

@@ -44,9 +44,12 @@ impl ReadSession {
     ///
     /// Cancel safe: what was not returned is returned by the next call.
     pub async fn next(&mut self) -> Option<Result<ReadEvent, ServiceError>> {
-        // Telling a new reader where the tail is reads nothing.
-        let limits = self.read_limits().filter(|_| self.is_resumable || self.is_owed());
-        if let Some(delay) = limits.and_then(LimitedSession::read_delay) {
+        if let Some(delay) = self.read_limits().and_then(LimitedSession::read_delay) {
+            if !self.is_resumable && !self.is_owed() && self.phase.follows() {
+                // Telling a new reader where the tail was reads nothing.
+                self.is_resumable = true;
+                return Some(Ok(self.at_tail(self.view())));
+            }
             if !self.source.is_stored() {
                 // No budget would count them meanwhile, and the owner has them.
                 self.frames.clear();

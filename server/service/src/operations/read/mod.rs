@@ -379,6 +379,10 @@ impl ReadSession {
     fn look_at(&mut self, mut view: ReadView) {
         view.trim = view.trim.max(self.view.map_or(0, |before| before.trim));
         self.view = Some(view);
+        // A shared wait at an earlier record would return trimmed records, which remain for readers that began before.
+        if let Seek::SeqNum(seq_num) = &mut self.seek {
+            *seq_num = view.trim.max(*seq_num);
+        }
     }
 
     fn take(&mut self, reply: ReadReply, seek: Seek) {
