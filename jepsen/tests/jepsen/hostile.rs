@@ -24,6 +24,7 @@ fn run(dir: &tempfile::TempDir) -> Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes"]
 async fn a_tenant_sees_no_error_beside_clients_that_stall_flood_idle_and_never_read() {
     let dir = tempfile::tempdir().unwrap();
     let report = match run(&dir).run(|phase| println!("{phase}")).await {

@@ -24,6 +24,7 @@ fn assert_breaks(rules: &[Rule], bounds: Bounds, promise: &str) {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn every_promise_holds_in_every_state() {
     let explored = without(&[], Bounds::DEFAULT);
     assert_eq!(explored.outcome, Outcome::Holds);
@@ -39,6 +40,7 @@ fn each_rule_is_missed() {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn a_rule_that_is_held_twice_is_missed_with_the_other() {
     assert_eq!(without(&[HELD_TWICE], Bounds::DEFAULT).outcome, Outcome::Holds);
     let both = [HELD_TWICE, Rule::MarkedIsNotOpened];

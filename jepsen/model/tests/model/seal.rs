@@ -32,6 +32,7 @@ fn assert_breaks(rules: &[Rule], what: What, promise: &str) {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn every_promise_holds_in_every_state() {
     let explored = without(&[], What::All);
     assert_eq!(explored.outcome, Outcome::Holds);

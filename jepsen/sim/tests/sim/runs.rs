@@ -46,14 +46,14 @@ fn one_seed_is_one_run() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn one_seed_is_one_run_of_two_locations() {
     let twice = simulator(&["meta", "--seed", "7", "--seconds", "6", "--locations"]);
     assert!(twice.status.success(), "{}", printed(&twice));
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn two_seeds_are_two_runs() {
     let run = |seed: &str| hash(&simulator(&["run", "--seed", seed, "--seconds", "1", "--quiet"]));
     assert_ne!(run("1"), run("2"));
@@ -122,7 +122,7 @@ fn reported(output: &Output, what: &str) -> Option<u64> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
     for deployment in [
         "--faults crash --class standard",
@@ -195,7 +195,7 @@ fn a_store_that_replaces_what_stands_there_is_found() {
 
 /// Three seeds, of which one is enough: it takes every node to have the later release, and one that goes back then.
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
     let run = |seed: &str| {
         let faults = ["--faults", "release", "--workload", "plain"];
@@ -214,7 +214,7 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
 
 /// Two seeds, one for each earlier release.
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() {
     let run = |seed: &str| {
         let args =
