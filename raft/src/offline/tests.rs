@@ -225,6 +225,14 @@ async fn a_snapshot_only_raises_the_vote_to_that_of_its_leader() {
     // As a start of a2e026f leaves it.
     log.purge(log_id_at(last)).await.unwrap();
     assert_eq!(vote_after(log.clone(), old).await, Some(raised));
+
+    let log_id = log_id_at(LogPosition {
+        index: last.index + 1,
+        ..last
+    });
+    let payload = EntryPayload::Blank;
+    machine.apply_all(&[Entry { log_id, payload }]).unwrap();
+    assert_eq!(vote_after(log.clone(), old).await, None, "a copy from that time");
 }
 
 #[tokio::test]
