@@ -1,13 +1,15 @@
 //! Finds the ends of messages and events in bytes that pass through, without keeping them.
 
-use memchr::memchr;
+use memchr::{memchr, memmem};
 
 const S2S_TERMINAL: u8 = 0x80;
 /// An empty message, which is not valid S2S.
 const S2S_END_MARK: &[u8] = &[0; 3];
 const CONTENT_END_MARK: &[u8] = b"\xffmillrace\x00ends\xfe";
-/// So much of a line says what kind it is.
-const LINE_START_LEN: usize = 16;
+/// A gRPC message with an empty batch. S2S has no keep-alives.
+const KEEP_ALIVE_LEN: usize = 2;
+/// So much of a line says what kind it is, and whether a ping has a tail.
+const LINE_START_LEN: usize = 48;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Framing {
@@ -44,6 +46,8 @@ pub(super) struct Boundary {
     remaining: usize,
     /// The first byte of the latest message's content.
     flags: Option<u8>,
+    /// Whether any message was longer than a keep-alive.
+    has_batch: bool,
     events: Events,
     /// `Some` if the response ends with a [mark](Framing::end_mark): whether that has come.
     end_mark: Option<bool>,
@@ -59,6 +63,7 @@ struct Events {
     is_in_event: bool,
     is_data: bool,
     is_last: bool,
+    has_position: bool,
 }
 
 impl Events {
@@ -74,6 +79,9 @@ impl Events {
             line => {
                 self.is_in_event = true;
                 self.is_last |= line == b"event: error" || line == b"data: [DONE]";
+                self.has_position = self.has_position
+                    || line.starts_with(b"id:")
+                    || memmem::find(line, b"\"tail\"").is_some();
                 if line.starts_with(b"event:") {
                     self.is_data = line == b"event: data";
                 }
@@ -91,6 +99,7 @@ impl Boundary {
             prefix: (0, 0),
             remaining: 0,
             flags: None,
+            has_batch: false,
             events: Events::default(),
             end_mark: None,
             tail: Vec::new(),
@@ -135,6 +144,11 @@ impl Boundary {
             && !events.is_data
     }
 
+    /// Whether a read session has said where it stands, by the next boundary. A keep-alive does not say that.
+    pub fn has_position(&self) -> bool {
+        self.has_batch || self.events.has_position
+    }
+
     /// Whether the session has sent its error, or said that it has ended.
     pub fn is_terminal(&self) -> bool {
         match self.framing {
@@ -170,6 +184,7 @@ impl Boundary {
             at += 1;
             if self.prefix.0 == prefix_len {
                 self.remaining = std::mem::take(&mut self.prefix).1 as usize;
+                self.has_batch |= self.remaining > KEEP_ALIVE_LEN;
                 match &mut self.end_mark {
                     Some(has_come) if self.remaining == 0 => *has_come = true,
                     _ => self.flags = None,
@@ -182,7 +197,45 @@ impl Boundary {
 
 #[cfg(test)]
 mod tests {
+    use millrace_api::grpc::ReadResponse;
+    use millrace_api::position::StreamPosition;
+    use millrace_api::sse::{Ping, write_ping};
+    use millrace_server_base::rpc::reply::read_chunks;
+
     use super::*;
+
+    #[test]
+    fn every_message_but_a_keep_alive_gives_a_position() {
+        let ping = |tail| {
+            let (mut out, timestamp) = (Vec::new(), u64::MAX);
+            write_ping(&mut out, &Ping { timestamp, tail });
+            out
+        };
+        let grpc = |tail| read_chunks(ReadResponse::new(Vec::new(), tail)).concat();
+        let tail = StreamPosition::new(0, 0);
+        let cases: [(_, &[u8], &[u8]); 5] = [
+            (Framing::S2s, b"", &[0, 0, 3, 0, 0x12, 0]),
+            (Framing::Grpc, &grpc(None), &grpc(Some(tail))),
+            (Framing::Events, &ping(None), &ping(Some(tail))),
+            (
+                Framing::Events,
+                &ping(None),
+                b"event: batch\nid: 1,1,1\ndata: {}\n\n",
+            ),
+            (
+                Framing::DurableEvents,
+                b":\n\n",
+                b"event: control\ndata:{}\nid: 1\n\n",
+            ),
+        ];
+        for (framing, keep_alive, position) in cases {
+            let mut boundary = Boundary::new(framing);
+            for (bytes, expected) in [(keep_alive, false), (position, true), (keep_alive, true)] {
+                boundary.advance(bytes, false);
+                assert_eq!(boundary.has_position(), expected, "{framing:?} {bytes:?}");
+            }
+        }
+    }
 
     #[test]
     fn stops_at_the_next_boundary_wherever_the_bytes_are_split() {

@@ -415,22 +415,22 @@ impl Relay {
             let _ = timeout_at(began + lifetime_min, self.access.refusing()).await;
         };
         let (mut drained, mut stops) = (pin!(drained.fuse()), false);
-        // The first event tells a reader of the tail where to resume. TanStack's reader fails without one.
-        let mut may_stop = false;
         // A complete response may be followed by a reset, which only stops the upload.
         while !body.is_end_stream() {
             if stops && unsent.boundary.as_ref().is_none_or(Boundary::is_reached) {
                 return Err(ServiceError::draining());
             }
+            // A reader of the tail needs a position to resume from, and TanStack's reader fails without an event.
+            let has_position = unsent.boundary.as_ref().is_some_and(Boundary::has_position);
             tokio::select! {
                 biased;
-                () = &mut drained, if is_endless && may_stop => stops = true,
+                () = &mut drained, if is_endless && has_position => stops = true,
+                () = self.access.refusing(), if is_endless && !has_position && !stops => stops = true,
                 data = body.data() => {
                     let Some(data) = data.transpose().map_err(|error| self.lost(error))? else {
                         return body.trailers().await.map_err(|error| self.lost(error));
                     };
                     stream.heard();
-                    may_stop |= !data.is_empty();
                     let len = unsent.boundary.as_mut().map_or(data.len(), |it| it.advance(&data, stops));
                     if unsent.buffer.as_ref().is_some_and(|it| !it.add(len)) {
                         // The listener breaks the response off.

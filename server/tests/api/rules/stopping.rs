@@ -328,3 +328,35 @@ async fn a_stopping_node_tells_a_new_reader_of_the_tail_where_it_starts() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_stop_does_not_take_a_keep_alive_for_the_position_of_a_reader_of_the_tail() {
+    let run = async |(transport, store_recovers): (Transport, bool)| {
+        let faults = Faults::new(1);
+        let store = FaultStore::new(Arc::new(MemoryStore::new()), faults.clone());
+        let mut node = TestNode::start_on(Arc::new(store), |it| {
+            it.recent_bytes = Some(bytesize::ByteSize(0));
+            it.stop_timeout = Some(if store_recovers {
+                PATIENCE
+            } else {
+                Duration::from_secs(5)
+            });
+        });
+        let api = Caller::at(node.addr).over(transport);
+        let api = api.new_basin(json!({})).await.new_stream(json!({})).await;
+        api.write(&["last"]).await;
+        let gate = faults.stall(Rule::default().op(Op::Get), false);
+        let mut follower = api.follow("tail_offset=1").await.unwrap();
+        assert_eq!(follower.batch().await, Default::default());
+        node.begin_stop();
+        if store_recovers {
+            timeout(A_WHILE, follower.records(1)).await.unwrap_err();
+            gate.open();
+            assert_eq!(follower.bodies(1).await, ["last"]);
+        }
+        follower.failure().await.refused("server_draining");
+        gate.open();
+    };
+    let cases = [Transport::Sse, Transport::GrpcSession].map(|it| [(it, true), (it, false)]);
+    futures::future::join_all(cases.into_iter().flatten().map(run)).await;
+}
