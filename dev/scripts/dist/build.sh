@@ -92,7 +92,7 @@ image() {
   "${buildah[@]}" build --quiet --pull-never --isolation chroot --timestamp "$SOURCE_DATE_EPOCH" --tag "millrace-$arch" \
     --build-context "root=$work/root-$arch" --build-arg MILLRACE_COMMIT= --label "org.opencontainers.image.version=$version" \
     --platform "linux/$arch" deploy/compose
-  "${buildah[@]}" push --quiet --compression-format gzip "millrace-$arch" "oci:$layout:$name"
+  "${buildah[@]}" push --quiet --compression-format gzip --compression-level 9 "millrace-$arch" "oci:$layout:$name"
   # Docker's classic image store reads manifest.json instead of the OCI index.
   manifest=$(jq -r '.manifests[0].digest | sub(":"; "/")' "$layout/index.json")
   jq --arg name "$name" 'def file: "blobs/" + (.digest | sub(":"; "/"));
