@@ -6,7 +6,7 @@
 #   docker compose -f deploy/compose/compose.yaml exec node-1 millrace token issue admin
 #
 # The image is compiled from source unless MILLRACE_IMAGE names one that is loaded already. Volumes created by release
-# 1a52e65 or earlier belong to another user: see docs/operate/releases.md.
+# 1a52e65 or earlier belong to another user: see CHANGELOG.md.
 #
 # Records are kept on a volume that the nodes share. To keep them in a bucket, set MILLRACE_STORE
 # (s3://bucket/prefix?region=...), AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY before the first start.

@@ -258,16 +258,16 @@ class DocsTest(unittest.TestCase):
         broken = [f"{page.relative_to(ROOT)}: {link}" for page in markdown_files() for link in broken_links(page)]
         require(not broken, "broken links:\n" + "\n".join(broken))
 
-    def test_only_the_release_notes_name_commits_and_cluster_versions(self) -> None:
+    def test_only_the_changelog_names_commits_and_cluster_versions(self) -> None:
         sample = "Release `1a52e65` defaced 1048576 bytes in version 0.43 and cluster version 3."
         self.assertEqual(HISTORY.findall(sample), ["1a52e65", "version 3"])
         pages = {ROOT / "README.md", ROOT / "client/README.md", *(ROOT / "docs").rglob("*.md")}
         found = [
             f"{page.relative_to(ROOT)}: {mention}"
-            for page in sorted(pages - {ROOT / "docs/operate/releases.md", *GENERATED})
+            for page in sorted(pages - set(GENERATED))
             for mention in HISTORY.findall(FENCE.sub("", page.read_text()))
         ]
-        require(not found, "move these to docs/operate/releases.md:\n" + "\n".join(found))
+        require(not found, "move these to CHANGELOG.md:\n" + "\n".join(found))
 
     def test_first_pages_work_in_turn_on_one_node(self) -> None:
         pages = ["README.md", "docs/start/quickstart.md", "docs/reference/http-api.md"]

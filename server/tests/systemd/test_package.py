@@ -82,7 +82,7 @@ class Package(Deployment):
         # An installation by hand finds the data after the purge, and then changes to the package.
         self.on("a", "cp -a settings /etc/millrace; install -m 644 dist/millrace.service /etc/systemd/system")
         self.serves_after("systemctl enable --now millrace", "/usr/local/bin")
-        (change,) = sections("operate/releases.md")["From `/usr/local/bin` to the Debian package"]
+        (change,) = sections("../CHANGELOG.md")["From `/usr/local/bin` to the Debian package"]
         self.serves_after(f"cd dist\n{for_this_package(change)}")
 
     def test_backup_survives_a_restart_and_a_purge_and_restores(self) -> None:
