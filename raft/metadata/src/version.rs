@@ -13,7 +13,7 @@ use std::fmt;
 pub struct Version(pub u32);
 
 /// The newest version that this program knows.
-pub const VERSION_MAX: Version = Version(6);
+pub const VERSION_MAX: Version = Version(7);
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident since $version:literal,)*) => {

@@ -205,7 +205,7 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
     };
     let lines = [
         "not finalised: node",
-        "the cluster has version 6",
+        "the cluster has version 7",
         "cannot go back to the earlier release",
     ];
     let mut runs = ["1", "2", "3"].into_iter().map(run);
