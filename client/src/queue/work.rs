@@ -21,6 +21,7 @@ pub struct WorkOptions {
     lease: Duration,
     timeout: Duration,
     count: Option<u32>,
+    store_errors: bool,
 }
 
 impl Default for WorkOptions {
@@ -30,6 +31,7 @@ impl Default for WorkOptions {
             lease: LEASE_DEFAULT,
             timeout: Duration::from_secs(3600),
             count: None,
+            store_errors: false,
         }
     }
 }
@@ -59,14 +61,21 @@ impl WorkOptions {
         self.count = Some(count);
         self
     }
+
+    /// Stores the text of a handler's error or panic on the server, for [`Queue::list`] and `millrace show`. The text may
+    /// quote a record. It is stored unencrypted, and erasure does not remove it. Default: it is only logged.
+    pub fn store_errors(mut self, store: bool) -> Self {
+        self.store_errors = store;
+        self
+    }
 }
 
 impl Queue {
     /// Calls `handler` for every job, until the future is dropped.
     ///
-    /// `Ok` acknowledges the job. An error or a panic [fails](Self::fail) it. The handler is canceled if its lease is lost
-    /// or it exceeds its timeout. All handlers and extensions run in the calling task, so use `spawn_blocking` for work
-    /// that blocks.
+    /// `Ok` acknowledges the job. An error or a panic [fails](Self::fail) it, and is logged with `tracing`. The handler is
+    /// canceled if its lease is lost or it exceeds its timeout. All handlers and extensions run in the calling task, so
+    /// use `spawn_blocking` for work that blocks.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -171,17 +180,31 @@ impl Queue {
         E: Display,
     {
         let (stream, lease, next) = (job.stream.clone(), job.lease.clone(), job.next);
+        if job.skipped > 0 {
+            tracing::warn!(
+                stream,
+                records = job.skipped,
+                "skipped records that a trim or the retention had already removed"
+            );
+        }
         let handled = AssertUnwindSafe(async { handler(job).await.map_err(|error| format!("{error:#}")) });
+        // An error has a fixed summary, and a full text that may quote a record.
         let handled = timeout(options.timeout, handled.catch_unwind()).map(|ended| match ended {
-            Ok(Ok(result)) => result,
+            Ok(Ok(result)) => result.map_err(|text| ("the handler failed", text)),
             Ok(Err(panic)) => {
                 let text = panic
                     .downcast_ref::<String>()
                     .map(String::as_str)
                     .or(panic.downcast_ref().copied());
-                Err(format!("the handler panicked: {}", text.unwrap_or_default()))
+                Err((
+                    "the handler panicked",
+                    format!("the handler panicked: {}", text.unwrap_or_default()),
+                ))
             }
-            Err(_) => Err(format!("the handler timed out after {:?}", options.timeout)),
+            Err(_) => Err((
+                "the handler timed out",
+                format!("the handler timed out after {:?}", options.timeout),
+            )),
         });
         let limit = &mut AttemptLimit::new(options.lease);
         let result = tokio::select! {
@@ -198,8 +221,13 @@ impl Queue {
                 self.retry_until(deadline, limit, |limit| self.ack_within(limit, &lease, next))
                     .await
             }
-            Err(error) => {
+            Err((summary, error)) => {
                 tracing::warn!(stream, error, "the handler failed");
+                let error = if options.store_errors {
+                    error.as_str()
+                } else {
+                    summary
+                };
                 self.retry_until(deadline, limit, |limit| self.fail_within(limit, &lease, error))
                     .await
             }

@@ -43,13 +43,24 @@ async fn queue_through(client: &Client, names: &[&str]) -> (Basin, Queue) {
 
 #[tokio::test]
 async fn errors_panics_and_timeouts_fail_a_job_and_a_stop_waits_for_handlers() {
+    let summaries = [
+        "the handler failed",
+        "the handler timed out",
+        "the handler panicked",
+    ];
+    let texts = ["no", "the handler timed out after 2s", "the handler panicked: oh"];
+    tokio::join!(
+        failures_are_stored_as(WorkOptions::default(), summaries),
+        failures_are_stored_as(WorkOptions::default().store_errors(true), texts)
+    );
+}
+
+async fn failures_are_stored_as(options: WorkOptions, [error, timeout, panic]: [&str; 3]) {
     let node = TestNode::start(|_| {});
     let (_, queue) = queue_of(&node, &["x-error", "x-hang", "x-ok", "x-panic"]).await;
     let started = Cell::new(0);
     let stop = eventually("all have started", async || started.get() == 4);
-    let options = WorkOptions::default()
-        .concurrency(4)
-        .timeout(Duration::from_secs(2));
+    let options = options.concurrency(4).timeout(Duration::from_secs(2));
     let working = queue.work_until(stop, options, async |job| {
         started.set(started.get() + 1);
         match &*job.stream {
@@ -62,12 +73,7 @@ async fn errors_panics_and_timeouts_fail_a_job_and_a_stop_waits_for_handlers() {
     soon(working).await.unwrap();
     let streams = queue.list(None, "").await.unwrap().streams;
     let errors: Vec<_> = streams.iter().map(|it| (it.next, it.error.as_deref())).collect();
-    let expected = [
-        (0, Some("no")),
-        (0, Some("the handler timed out after 2s")),
-        (1, None),
-        (0, Some("the handler panicked: oh")),
-    ];
+    let expected = [(0, Some(error)), (0, Some(timeout)), (1, None), (0, Some(panic))];
     assert_eq!(errors, expected);
 }
 
