@@ -54,8 +54,8 @@ async function run(queue: Required<Queue>, job: Job, handle: Handler): Promise<v
     await handle(job, lost.signal);
   } catch (error) {
     console.warn(`failed to handle ${job.stream}: ${error}`);
-    // The cut is between characters, because the server refuses half of one.
-    await post(queue, "fail", { lease, error: [...String(error)].slice(0, 200).join("") });
+    // Not the message, which may quote a record: the server keeps this text, unencrypted.
+    await post(queue, "fail", { lease, error: error instanceof Error ? error.name : "Error" });
     return;
   } finally {
     done.abort();

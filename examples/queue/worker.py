@@ -3,7 +3,8 @@
 import json
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from http.client import HTTPException
@@ -55,11 +56,17 @@ class Queue:
 
         Thread(target=extend, daemon=True).start()
         try:
-            handle(job)
+            result = handle(job)
         except Exception as error:
             log.exception("failed to handle %s", job["stream"])
-            self.post("fail", lease=job["lease"], error=repr(error)[:200])
+            # Not the message, which may quote a record: the server keeps this text, unencrypted.
+            self.post("fail", lease=job["lease"], error=type(error).__name__)
         else:
+            if isinstance(result, (Awaitable, Generator, AsyncGenerator, Future)):
+                why = f"the handler returned an unfinished {type(result).__name__}; use a plain function"
+                with suppress(RefusedError):
+                    self.post("fail", lease=job["lease"], error=why)
+                raise TypeError(f"{why}, such as `lambda job: asyncio.run(handle(job))`")
             self.post("ack", lease=job["lease"], next=job["next"])
         finally:
             done.set()

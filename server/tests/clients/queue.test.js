@@ -68,7 +68,7 @@ describe("a queue's worker", { concurrency: true, timeout: 60_000 }, () => {
     const seen = [];
     await workOn(async ({ job, call, stop }) => {
       seen.push([job.attempt, ...job.records.map((record) => record.body)]);
-      if (seen.length === 1) throw new Error("no");
+      if (seen.length === 1) throw new RangeError("no");
       if (seen.length === 3) return stop();
       await sleep(7000);
       const { streams } = await call("GET", "/streams/a%2Fjobs/watched");
@@ -77,7 +77,7 @@ describe("a queue's worker", { concurrency: true, timeout: 60_000 }, () => {
     });
     assert.deepEqual(seen, [
       [1, "first"],
-      [2, "first", "Error: no", null],
+      [2, "first", "RangeError", null],
       [1, "second"],
     ]);
   });

@@ -6,6 +6,8 @@ import os
 import sys
 import time
 import unittest
+import warnings
+from concurrent.futures import Future
 from pathlib import Path
 from threading import Event
 from unittest.mock import patch
@@ -55,7 +57,7 @@ class WorkerTest(RecipeCase):
 
         with self.assertLogs("worker", "ERROR"):
             await self.work(handle)
-        self.assertEqual(seen, [(1, ["first"]), (2, ["first"], "ValueError('no')", None), (1, ["second"])])
+        self.assertEqual(seen, [(1, ["first"]), (2, ["first"], "ValueError", None), (1, ["second"])])
 
     async def test_handler_learns_that_its_lease_is_lost(self) -> None:
         lost = Event()
@@ -68,6 +70,26 @@ class WorkerTest(RecipeCase):
 
         await self.work(handle)
         self.assertTrue(lost.is_set())
+
+
+class UnfinishedHandlerTest(unittest.TestCase):
+    def test_a_handler_that_returns_before_its_work_ends_the_worker_without_an_ack(self) -> None:
+        async def coroutine(job):
+            pass
+
+        def generator(job):
+            yield
+
+        async def async_generator(job):
+            yield
+
+        self.enterContext(warnings.catch_warnings(action="ignore", category=RuntimeWarning))
+        for handle in coroutine, generator, async_generator, lambda job: coroutine(job), lambda job: Future():
+            with self.subTest(handle), patch.object(Queue, "post") as post:
+                post.side_effect = [{"stream": "s", "lease": "l", "next": 1}, None]
+                with self.assertRaisesRegex(TypeError, "use a plain function"):
+                    Queue("http://127.0.0.1:9", "basin", "jobs").work(handle)
+                self.assertEqual([call.args[0] for call in post.call_args_list], ["claim", "fail"])
 
 
 class HungServerTest(unittest.TestCase):
