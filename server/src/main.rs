@@ -31,6 +31,7 @@ mod signals;
 mod socket_activation;
 #[cfg(test)]
 mod suggested_commands;
+mod supervisor;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -61,6 +62,7 @@ use rustix::fs::{OFlags, fcntl_getfl};
 use crate::dev::DevArgs;
 use crate::lite::LiteArgs;
 use crate::server::{MissingSetting, ServerArgs};
+use crate::supervisor::watchdog;
 
 /// The text that `--version` prints after the program name.
 static VERSION: std::sync::LazyLock<String> =
@@ -120,6 +122,9 @@ fn main() -> ExitCode {
     output::report_panics();
     let arguments = arguments(std::env::args_os());
     let code = match signals::survive_hangup(&arguments).context("failed to handle SIGHUP") {
+        Ok(()) if watchdog::is_requested(&arguments) => {
+            run_operator(watchdog::run()).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+        }
         Ok(()) => run(parse(&arguments).unwrap_or_else(|error| exit_with(&error))),
         Err(error) => failed(&error),
     };

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | A command's result | [`print()`] | Waits for the reader. An error, unless the reader has left |
 //! | A result that is shown only once | [`print_secret`] | Waits for the reader. Always an error |
+//! | The output of other programs | [`write_lines`] | Waits for the reader. Always an error |
 //! | Logs, progress, errors | [`Log`], [`note`] | Queued, then dropped |
 //! | What a node says on standard output | [`announce`] | Queued, then dropped |
 
@@ -19,6 +20,7 @@ use std::time::Duration;
 use anyhow::Context;
 use millrace_api::printable;
 use millrace_server_base::metrics::Counter;
+use rustix::fs::fstat;
 
 pub use self::blocking::Blocking;
 use self::queue::Queue;
@@ -65,6 +67,21 @@ pub fn write_result(bytes: &[u8]) -> io::Result<()> {
     // On a terminal, the progress line is cleared first.
     flush();
     Blocking(io::stdout()).write_all(bytes)
+}
+
+/// Writes to standard output. If standard error is the same pipe or file, none of its lines lands among these.
+pub fn write_lines(bytes: &[u8]) -> io::Result<()> {
+    static IS_SAME_FILE: LazyLock<bool> =
+        LazyLock::new(|| match (fstat(io::stdout()), fstat(io::stderr())) {
+            (Ok(out), Ok(err)) => (out.st_dev, out.st_ino) == (err.st_dev, err.st_ino),
+            _ => false,
+        });
+    let write = || Blocking(io::stdout()).write_all(bytes);
+    if *IS_SAME_FILE {
+        stderr().between_lines(write)
+    } else {
+        write()
+    }
 }
 
 /// Writes to standard error. Never waits.

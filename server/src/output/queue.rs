@@ -88,6 +88,12 @@ impl Queue {
         self.shared.state.lock().extra_bytes = bytes;
     }
 
+    /// Runs `work` while no line is being written.
+    pub fn between_lines<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _sink = self.shared.sink.lock();
+        work()
+    }
+
     pub fn unwritten_bytes(&self) -> usize {
         self.shared.state.lock().bytes
     }

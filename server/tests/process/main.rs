@@ -20,3 +20,4 @@ mod support;
 mod traces;
 mod upgrade;
 mod watches;
+mod work;

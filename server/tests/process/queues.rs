@@ -1,20 +1,17 @@
 //! A queue through the init file, a kill, restores and a copy, and the commands that work on it.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::Result;
 use millrace_client::{ClaimOptions, Client, Job, Queue};
 use millrace_jepsen::live::process::{Process, Signal};
 use millrace_testkit::wait::{PATIENCE, eventually};
-use rustix::process::{Pid, kill_process};
 use serde_json::json;
-use tokio::io::AsyncReadExt;
 
 use crate::support::{Node, Ran, Scratch, Server, millrace, run};
 
 const BASIN: &str = "queued-basin";
-const QUEUE: &str = "queued-basin/jobs";
+pub const QUEUE: &str = "queued-basin/jobs";
 const INIT: &str = r#"
 [[basins]]
 name = "queued-basin"
@@ -22,7 +19,7 @@ config = { create_stream_on_append = true }
 streams = [{ name = "jobs", queue = { prefix = "s", max_attempts = 1 } }]
 "#;
 
-fn node(scratch: &Scratch) -> Result<Node> {
+pub fn node(scratch: &Scratch) -> Result<Node> {
     let init = scratch.path().join("init.toml");
     std::fs::write(&init, INIT)?;
     let limits = scratch.path().join("limits.toml");
@@ -36,7 +33,7 @@ fn node(scratch: &Scratch) -> Result<Node> {
     ]))
 }
 
-fn queue(server: &Server) -> Result<Queue> {
+pub fn queue(server: &Server) -> Result<Queue> {
     Ok(Client::builder()
         .endpoints([server.url()])
         .build()?
@@ -44,7 +41,7 @@ fn queue(server: &Server) -> Result<Queue> {
         .queue("jobs")?)
 }
 
-async fn append(server: &Server, stream: &str, body: &str) -> Result<u64> {
+pub async fn append(server: &Server, stream: &str, body: &str) -> Result<u64> {
     server.api().in_basin(BASIN).append(stream, body).await
 }
 
@@ -73,7 +70,7 @@ async fn drain(server: &Server, count: usize) -> Result<Vec<String>> {
     Ok(bodies)
 }
 
-async fn at(server: &Server, args: &[&str]) -> Ran {
+pub async fn at(server: &Server, args: &[&str]) -> Ran {
     run(millrace(args).args(["--url", server.url()])).await
 }
 
@@ -162,6 +159,7 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
             "work",
             QUEUE,
             "--jobs=50",
+            "--store-errors",
             timeout,
             "--url",
             server.url(),
@@ -262,101 +260,5 @@ async fn a_program_handles_jobs_and_an_operator_retries_and_skips_its_failures()
         .spawn()?;
     drop(piped.stdout.take());
     assert!(tokio::time::timeout(PATIENCE, piped.wait()).await??.success());
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_worker_whose_log_is_not_read_reports_errors_and_stops() -> Result<()> {
-    let scratch = Scratch::new("work-log")?;
-    let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
-    // The failing program writes more than the worker's pipe holds, and no more than fits on the way there.
-    let script = r#"case $MILLRACE_JOB_STREAM in
-          s-daemon) (while [ ! -e go ]; do sleep 0.1; done; echo late >&2; touch survived) & ;;
-          s-trap) trap 'echo late >&2; touch cleaned; exit' TERM; sleep 600 & wait ;;
-          s-bad) seq 25000 >&2; echo the reason >&2; exit 1 ;;
-        esac"#;
-    let mut worker = millrace(&["work", QUEUE, "--timeout=3s", "--url", server.url()]);
-    let worker = worker.args(["--", "sh", "-c", script]).current_dir(dir);
-    let mut worker = worker.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let queue = queue(&server)?;
-    for (name, parked) in [("s-daemon", 0), ("s-trap", 1), ("s-bad", 2)] {
-        append(&server, name, "one").await?;
-        eventually(name, async || {
-            queue.list(None, "").await.unwrap().parked == parked
-        })
-        .await;
-        if name == "s-trap" {
-            std::fs::write(dir.join("go"), "")?;
-            let has_files = async || dir.join("survived").exists() && dir.join("cleaned").exists();
-            eventually("late writers to the log are not killed", has_files).await;
-        }
-    }
-    let error = queue.list(None, "").await?.streams.remove(0).error;
-    assert_eq!(error.as_deref(), Some("exit status: 1: the reason"));
-    // Its log would be dropped.
-    append(&server, "s-later", "one").await?;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let streams = queue.list(None, "").await?.streams;
-    assert!(streams.iter().all(|it| it.name != "s-later" || it.next == 0));
-    let id = Pid::from_raw(worker.id().unwrap() as i32).unwrap();
-    kill_process(id, Signal::TERM)?;
-    // It only waits for its log now, so a second signal kills no program.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    kill_process(id, Signal::TERM)?;
-    assert!(tokio::time::timeout(PATIENCE, worker.wait()).await??.success());
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_process_that_a_job_leaves_behind_waits_for_the_logs_reader() -> Result<()> {
-    let scratch = Scratch::new("work-flood")?;
-    let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
-    let script = "(head -c 600000 /dev/zero >&2; touch written) & touch started";
-    let mut worker = millrace(&["work", QUEUE, "--url", server.url(), "--", "sh", "-c", script]);
-    worker.current_dir(dir).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut worker = worker.spawn()?;
-    append(&server, "s", "one").await?;
-    eventually("the job", async || dir.join("started").exists()).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(!dir.join("written").exists());
-    let mut log = worker.stderr.take().unwrap();
-    tokio::spawn(async move { tokio::io::copy(&mut log, &mut tokio::io::sink()).await });
-    eventually("the rest is written", async || dir.join("written").exists()).await;
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_slow_reader_gets_the_whole_log_of_many_programs() -> Result<()> {
-    const JOBS: usize = 10;
-    const BYTES: usize = 600_000;
-    let scratch = Scratch::new("work-wide")?;
-    let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
-    // With F_SETPIPE_SZ, all output fits in the program's pipe. Together it is more than other commands queue.
-    let script = format!(
-        r#"fcntl STDERR, 1031, 1 << 20 or die;
-        mkdir "started/$$"; select undef, undef, undef, 0.05 until @{{[<started/*>]}} == {JOBS};
-        print STDERR "\0" x {BYTES}, "\nthe reason\n"; exit 1"#
-    );
-    std::fs::create_dir(dir.join("started"))?;
-    let mut worker = millrace(&["work", QUEUE, &format!("--jobs={JOBS}"), "--url", server.url()]);
-    worker.args(["--", "perl", "-e", &script]).current_dir(dir);
-    let mut worker = worker.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-    for job in 0..JOBS {
-        append(&server, &format!("s-{job}"), "one").await?;
-    }
-    let queue = queue(&server)?;
-    let list = async || queue.list(None, "").await.unwrap();
-    eventually("all jobs fail", async || list().await.parked == JOBS as u64).await;
-    for stream in list().await.streams {
-        assert_eq!(stream.error.as_deref(), Some("exit status: 1: the reason"));
-    }
-    kill_process(Pid::from_raw(worker.id().unwrap() as i32).unwrap(), Signal::TERM)?;
-    // This takes longer than other commands wait at their exit.
-    let (mut log, mut buffer, mut bytes) = (worker.stderr.take().unwrap(), vec![0; 64 << 10], 0);
-    while let len @ 1.. = tokio::time::timeout(PATIENCE, log.read(&mut buffer)).await?? {
-        bytes += buffer[..len].iter().filter(|it| **it == 0).count();
-        tokio::time::sleep(Duration::from_millis(45)).await;
-    }
-    assert_eq!(bytes, JOBS * BYTES);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `millrace work`: claims jobs, runs a [`Program`] for each while it extends the lease, and reports the result.
+//! `millrace work`: claims jobs, runs a program for each while it extends the lease, and reports the result.
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -28,16 +28,16 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::program::{self, Program};
+use super::program::{self, JobError, Programs, log};
 use crate::data::args::StreamPath;
 use crate::data::config::seconds;
 use crate::data::connection::{Connection, Stream};
 use crate::data::describe::duration;
 use crate::data::failure::{Exit, Failure, Result};
 use crate::data::retry::Backoff;
-use crate::data::{json_line, note};
-use crate::output;
+use crate::data::{count_of_records, json_line, note};
 use crate::signals::terminal_closed;
+use crate::supervisor::GRACE;
 
 /// Claims that wait at once. Each counts as a session.
 const CLAIMS_MAX: usize = 8;
@@ -50,11 +50,19 @@ const SAME_SIGNAL: Duration = Duration::from_millis(500);
 ///
 /// Starts PROGRAM once for each job, which is the next records of one stream. The program gets them on
 /// standard input, as the lines of `millrace read --json` with a `stream` field. Exit status 0 acknowledges
-/// them. Any other status retries them later, and `millrace show` displays the last line of standard error.
-/// The worker pauses while its own standard error is not being read.
+/// them, once the program's output is written. Any other status retries them later, and `millrace show`
+/// displays it.
+///
+/// The worker passes on the programs' standard output and standard error, and pauses while either is not
+/// being read. With several jobs it passes whole lines, and ends a last line that lacks its newline.
 ///
 /// The job is also described by MILLRACE_JOB_BASIN, MILLRACE_JOB_STREAM, MILLRACE_JOB_TAG,
-/// MILLRACE_JOB_LEASE, MILLRACE_JOB_ATTEMPT, MILLRACE_JOB_SKIPPED and MILLRACE_JOB_CLOSED.
+/// MILLRACE_JOB_LEASE, MILLRACE_JOB_ATTEMPT, MILLRACE_JOB_SKIPPED and MILLRACE_JOB_CLOSED. A NUL in the
+/// stream's name becomes the bytes C0 80 there.
+///
+/// A program that fails, times out, loses its lease or is suspended, as by reading the terminal, is stopped:
+/// its process group gets SIGTERM, and SIGKILL two seconds later. All groups are stopped when the worker
+/// ends, even if it is killed.
 ///
 /// Run any number of workers. SIGTERM or Ctrl-C lets the running programs finish, and a second one kills
 /// them. A worker retries when the server is unreachable, except at its start. Create the queue with
@@ -86,6 +94,12 @@ pub struct WorkArgs {
           value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
 
+    /// Store the last line of a failed program's standard error on the server, for `millrace show`
+    ///
+    /// The line may quote a record. It is stored unencrypted, and erasure does not remove it.
+    #[arg(long)]
+    store_errors: bool,
+
     #[command(flatten)]
     pub connection: Connection,
 }
@@ -112,16 +126,18 @@ pub async fn run(args: WorkArgs) -> Result<()> {
     }
     let queue = args.connection.stream(&args.queue).await?;
     let hung_up = terminal_closed().map_err(|error| Exit::Other.because(error))?;
+    let programs = Programs::new(args.jobs).await;
+    let programs = programs
+        .map_err(|error| Exit::Other.because(format!("failed to start the watchdog process: {error}")))?;
     let mut abandoned = std::pin::pin!(
         async {
-            tokio::select! { () = hung_up => {}, () = output_closed() => {} }
+            tokio::select! { () = hung_up => {}, () = output_closed() => {}, () = programs.broken() => {} }
         }
         .fuse()
     );
     let listen = |kind| signal(kind).map_err(|error| Exit::Other.because(error));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     note(&format!("waiting for jobs of {}", args.queue));
-    output::allow_extra_note_bytes(usize::from(args.jobs) * program::LOG_BYTES_MAX);
     let worker = Worker {
         args,
         queue,
@@ -130,17 +146,17 @@ pub async fn run(args: WorkArgs) -> Result<()> {
     };
     let slots = join_all((0..worker.args.jobs).map(async |_| {
         let _stop_others = worker.stop.drop_guard_ref();
-        worker.work().await
+        worker.work(&programs).await
     }));
-    let mut slots = std::pin::pin!(slots);
+    let (mut slots, mut finished) = (std::pin::pin!(slots), std::pin::pin!(programs.finish()));
     let (mut first_signal, mut result) = (None, None);
     loop {
         let is_signal = tokio::select! {
             ended = &mut slots, if result.is_none() => {
-                result = Some(ended.into_iter().collect());
+                result = Some(ended.into_iter().chain([programs.check()]).collect());
                 continue;
             }
-            () = program::finish_log(), if result.is_some() => break,
+            () = &mut finished, if result.is_some() => break,
             () = &mut abandoned, if !worker.stop.is_cancelled() => false,
             _ = interrupt.recv() => true,
             _ = terminate.recv() => true,
@@ -173,9 +189,16 @@ async fn output_closed() {
 }
 
 impl Worker {
-    async fn work(&self) -> Result<()> {
+    async fn work(&self, programs: &Programs) -> Result<()> {
         while let Some((job, batch)) = self.next_job().await? {
-            self.handle(&job, &lines(&job, batch)?).await?;
+            if job.skipped > 0 {
+                let records = count_of_records(job.skipped);
+                warn(
+                    &job,
+                    &format!("skipped {records} that a trim or the retention had already removed"),
+                );
+            }
+            self.handle(programs, &job, &lines(&job, batch)?).await?;
         }
         Ok(())
     }
@@ -189,7 +212,7 @@ impl Worker {
     /// `None` once the worker stops.
     async fn next_job(&self) -> Result<Option<(Claimed, ReadBatch)>> {
         let _turn = self.claims.acquire().await;
-        program::wait_for_log(|| self.stop.is_cancelled()).await;
+        log::wait_for_room(|| self.stop.is_cancelled()).await;
         let request = ClaimRequest {
             wait: None,
             lease_secs: Some(self.args.lease),
@@ -230,12 +253,12 @@ impl Worker {
     }
 
     /// Fails only if the program cannot be started for any job.
-    async fn handle(&self, job: &Claimed, input: &str) -> Result<()> {
-        let mut program = match Program::start(&self.args.program, &self.args.queue.basin, job) {
+    async fn handle(&self, programs: &Programs, job: &Claimed, input: &str) -> Result<()> {
+        let mut program = match programs.start(&self.args.program, &self.args.queue.basin, job) {
             Ok(program) => program,
             Err(error) => {
                 let why = format!("failed to start {}: {error}", self.args.program[0].display());
-                self.report(job, Err(why.clone())).await;
+                self.report(job, Err(why.clone().into())).await;
                 return if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
                     Err(Exit::Invalid
                         .because(format!("{why}; a script needs a first line such as #!/bin/sh")))
@@ -246,30 +269,36 @@ impl Worker {
                 };
             }
         };
+        let run = async {
+            let timed_out = |_| Err(format!("timed out after {}", duration(self.args.timeout)).into());
+            let finished = timeout(Duration::from_secs(self.args.timeout), program.finish(input));
+            let result = finished.await.unwrap_or_else(timed_out);
+            if result.is_err() {
+                program.stop().await;
+            }
+            result
+        };
         let ended = tokio::select! {
             biased;
-            ended = timeout(Duration::from_secs(self.args.timeout), program.finish(input)) => Ok(ended),
+            result = run => Ok(result),
             error = self.keep_lease(job.lease) => Err(error),
         };
-        program.stop().await;
         match ended {
-            Ok(Ok(result)) => self.report(job, result).await,
-            Ok(Err(_)) => {
-                self.report(
+            Ok(result) => self.report(job, result).await,
+            Err(error) => {
+                program.stop().await;
+                warn(
                     job,
-                    Err(format!("timed out after {}", duration(self.args.timeout))),
-                )
-                .await;
+                    &format!("stopped the program, because its lease is lost: {error}"),
+                );
             }
-            Err(error) => warn(
-                job,
-                &format!("stopped the program, because its lease is lost: {error}"),
-            ),
         }
+        // While standard output is not being read, further jobs would only time out.
+        tokio::select! { () = program.flush() => {}, () = self.stopped_for(GRACE) => {} }
         Ok(())
     }
 
-    async fn report(&self, job: &Claimed, result: Result<(), String>) {
+    async fn report(&self, job: &Claimed, result: Result<(), JobError>) {
         let lease = job.lease;
         let deadline = async {
             let _ = timeout(self.lease().max(REPORT_PATIENCE), self.stopped_for(self.lease())).await;
@@ -286,13 +315,14 @@ impl Worker {
                 )
                 .await
             }
-            Err(error) => {
-                warn(job, &format!("attempt {} failed: {error}", job.attempt));
+            Err(JobError { reason, last_line }) => {
+                let full = last_line.map_or_else(|| reason.clone(), |line| format!("{reason}: {line}"));
+                warn(job, &format!("attempt {} failed: {full}", job.attempt));
                 self.post(
                     "/fail",
                     &FailRequest {
                         lease,
-                        error: Some(error),
+                        error: Some(if self.args.store_errors { full } else { reason }),
                     },
                     deadline,
                 )
