@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// The newest cluster version that each release supports. Its kept data is at that version.
-const VERSIONS: [(&str, u32); 5] = [
+const VERSIONS: [(&str, u32); 6] = [
     ("030deb2", 1),
     ("1a52e65", 2),
     ("2f63f1d", 3),
     ("6a192bc", 4),
     ("a2e026f", 5),
+    ("d33562c", 6),
 ];
 
 pub struct Release {

@@ -1,15 +1,16 @@
-//! Histories for a kept log that random commands do not reach: those of an account, and some rare endings.
+//! Histories for a kept log that random commands do not reach: those of an account, of a queue, and some rare endings.
 
 use millrace_api::access::Scope;
-use millrace_api::id::{BasinId, ChannelId, Epoch, StreamId};
+use millrace_api::id::{BasinId, ChannelId, Epoch, StreamId, ZoneGen};
+use millrace_api::json::Lease;
 use millrace_metadata::command::*;
-use millrace_metadata::record::AccessTokenRecord;
 use millrace_metadata::record::account::*;
+use millrace_metadata::record::{AccessTokenRecord, Period, Uptime, Uptimes};
 use millrace_metadata::version::VERSION_MAX;
 
 use super::keep::world_at;
 use crate::testing::harness::*;
-use crate::testing::{random, watch};
+use crate::testing::{queue, random, watch};
 
 /// Runs commands that must be accepted, and remembers them.
 struct Script {
@@ -54,15 +55,64 @@ impl Script {
 /// Each begins with an empty state.
 pub fn all() -> Vec<Vec<Command>> {
     let [home, member] = account();
-    vec![home.commands, member.commands, endings().commands]
+    vec![
+        home.commands,
+        member.commands,
+        endings().commands,
+        queue().commands,
+    ]
 }
 
-fn endings() -> Script {
+fn world() -> Script {
     let mut script = Script::new();
     for command in world_at(VERSION_MAX) {
         let _ = script.model.run(command.clone());
         script.commands.push(command);
     }
+    script
+}
+
+/// A job is acknowledged in part, and its rest fails until the stream is parked.
+fn queue() -> Script {
+    let mut script = world();
+    let mut create = queue::create(110, "s", 2);
+    create.create.basin = random::basin(0);
+    script.run(create);
+    script.run(script.model.flush_on(ChannelId(1), &[(1, 5)]));
+    let (stream, nonce) = (StreamId(1), 1);
+    let lease = Lease { stream, nonce };
+    let fail = QueueChange::Fail {
+        lease,
+        error: "no".into(),
+    };
+    let ends = [
+        QueueChange::Ack { lease, next: 2 },
+        QueueChange::Ack { lease, next: 2 },
+        fail.clone(),
+        fail,
+    ];
+    for (turn, end) in (1..).zip(ends) {
+        let changes = [
+            QueueChange::Claim {
+                nonce,
+                lease_ms: 1000,
+            },
+            end,
+        ];
+        let items = changes.map(|change| QueueItem {
+            queue: StreamId(110),
+            change,
+        });
+        script.run(ChangeQueues {
+            items: items.into(),
+            now_ms: turn * 10_000,
+        });
+    }
+    script
+}
+
+fn endings() -> Script {
+    let mut script = world();
     let basin = random::basin(0);
     script.run(CountStreams { basin: basin.clone() });
     let mut create = watch::create(100, "s");
@@ -86,6 +136,50 @@ fn endings() -> Script {
     });
     // It is refused, because its segment is left.
     script.commands.push(PurgeStream { stream }.into());
+
+    let periods = vec![Period {
+        since_ms: 1,
+        until_ms: 9,
+    }];
+    let [full, standard, express] = [(); 3].map(|()| Uptime {
+        periods: periods.clone(),
+    });
+    script.run(SetUptime {
+        uptime: Uptimes {
+            full,
+            standard,
+            express,
+        },
+    });
+    script.run(AdvanceErasure {
+        from_ms: 0,
+        now_ms: 5,
+        due_before_ms: 0,
+    });
+    let scan = script.model.view().erasure().unwrap().unwrap().scan.unwrap().id;
+    script.run(MarkForErasure {
+        scan,
+        objects: Vec::new(),
+        last_object: Some(flushed_object(1)),
+        last_stream: Some(stream),
+        is_last: false,
+    });
+
+    let channel = ChannelId(1);
+    for (dead, next) in [(1, 3), (3, 4)] {
+        script.run(expire(dead, dead.into()));
+        script.run(register(next, next.into()));
+        script.run(AssignChannel {
+            channel,
+            gens: vec![ZoneGen(1)],
+            ..assign(next, next.into())
+        });
+    }
+    // The first is out of order, and the last contradicts the second.
+    let seals = [seal(2, 0, 3, 0), seal(1, 99, 3, 0), seal(1, 98, 3, 0)];
+    script
+        .commands
+        .extend(seals.map(|seal| Command::from(SealEpoch { channel, ..seal })));
     script
 }
 
@@ -113,7 +207,7 @@ pub fn account_at(side: u128) -> Box<Account> {
             url: cluster(2).url,
             secret_hash: cluster(2).secret_hash,
             expires_at_ms: 5,
-            issuer: None,
+            issuer: Some(token(1).as_issuer()),
         }],
         retired: vec![ClusterSecret(9).hash()],
         changes_kept: Some(8),
@@ -209,10 +303,20 @@ fn account() -> [Script; 2] {
     });
 
     let top = token(1).as_issuer();
+    let by = Some(Revoker {
+        token: Some(token(2).id),
+        address: Some("127.0.0.1".into()),
+        certificate: Some("operator".into()),
+    });
     for side in [&mut member, &mut home] {
         side.run(RevokeTokenTree {
             top: top.clone(),
-            by: None,
+            by: by.clone(),
+        });
+        side.run(RevokeToken {
+            id: token(1).id,
+            secret_hash: token(1).secret_hash,
+            by: by.clone(),
         });
     }
     let mut roster = Box::new(home.account().roster);
@@ -232,7 +336,7 @@ fn account() -> [Script; 2] {
     let revocation = LocalRevocation {
         token: top,
         cascade: true,
-        by: None,
+        by,
     };
     member.run(ForgetRevocation { revocation });
 

@@ -11,12 +11,13 @@ use crate::known::Known;
 
 /// The directories in `dev/releases/`, with the newest cluster version that each release knows. A release of the current
 /// version is left out: there is no upgrade from it to finalize.
-pub const RELEASES: [(&str, Version); 5] = [
+pub const RELEASES: [(&str, Version); 6] = [
     ("030deb2", Version::FIRST),
     ("1a52e65", Version(2)),
     ("2f63f1d", Version(3)),
     ("6a192bc", Version(4)),
     ("a2e026f", Version(5)),
+    ("d33562c", Version(6)),
 ];
 /// The command that finalises an upgrade.
 pub const SET_VERSION: &str = "Command.33";

@@ -196,7 +196,11 @@ impl Run {
                 Versions::Upgraded
                     if self.workload.is_none_or(|it| it == Workload::Durable) && self.seed % 4 == 3 =>
                 {
-                    let version = if self.seed % 8 == 3 { 4 } else { 5 };
+                    let version = match self.seed % 16 {
+                        7 => 5,
+                        15 => 6,
+                        _ => 4,
+                    };
                     Some(Releases::of_version(
                         version,
                         self.seed,

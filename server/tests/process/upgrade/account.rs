@@ -33,11 +33,13 @@ async fn first_body(node: &Running, basin: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_account_of_an_earlier_release_opens_whole_and_is_upgraded() {
+    for release in releases::since(5) {
+        assert_opens_and_is_upgraded(&release).await;
+    }
+}
+
+async fn assert_opens_and_is_upgraded(release: &releases::Release) {
     let dir = tempfile::tempdir().unwrap();
-    let release = releases::all()
-        .into_iter()
-        .find(|it| it.name == "a2e026f")
-        .unwrap();
     releases::unpack(&release.path("account.tar.zst"), dir.path());
     let written = dir
         .path()

@@ -39,10 +39,18 @@ pub async fn assert_finalizes(node: &Running) {
         ),
     }
     let queue = client.basin(BASIN).unwrap().queue("queue").unwrap();
-    let refused = queue.create("fork").await.unwrap_err();
-    assert!(refused.to_string().contains("needs version 6"), "{refused}");
+    let has_queues = node.meta.version().unwrap().has(Feature::Queues);
+    match queue.create("fork").await {
+        Ok(_) => assert!(has_queues),
+        Err(refused) => assert!(
+            !has_queues && refused.to_string().contains("needs version 6"),
+            "{refused}"
+        ),
+    }
     assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
-    queue.create("fork").await.unwrap();
+    if !has_queues {
+        queue.create("fork").await.unwrap();
+    }
     if !has_watches {
         watch.create_watch(STREAM, Default::default()).await.unwrap();
     }

@@ -1,4 +1,5 @@
-//! Streams of the Durable Streams protocol in kept data, from cluster version 4 on, and a watch from version 5 on.
+//! Streams of the Durable Streams protocol in kept data, from cluster version 4 on, a watch from version 5 on, and a
+//! queue from version 6 on.
 
 use millrace_testkit::http_client;
 use millrace_testkit::wait::eventually;
@@ -45,6 +46,37 @@ pub async fn add(url: &str) {
     let create = http_client::new().post(format!("{url}/v1/streams"));
     send(create.header("s2-basin", BASIN).json(&watch)).await;
     send(put("runs/old").body("1")).await;
+
+    post(url, "", json!({"stream": "jobs", "queue": {"prefix": "work/"}})).await;
+    post(url, "", json!({"stream": "work/one"})).await;
+    let records = ["first", "second", "third"].map(|body| json!({"body": body}));
+    post(url, "/work%2Fone/records", json!({"records": records})).await;
+    let job = claim(url).await;
+    post(url, "/jobs/ack", json!({"lease": job["lease"], "next": 1})).await;
+}
+
+async fn post(url: &str, path: &str, body: Value) -> Response {
+    let request = http_client::new().post(format!("{url}/v1/streams{path}"));
+    send(request.header("s2-basin", BASIN).json(&body)).await
+}
+
+async fn claim(url: &str) -> Value {
+    post(url, "/jobs/claim", json!({"wait": 55}))
+        .await
+        .json()
+        .await
+        .unwrap()
+}
+
+/// The queue delivers the records that were not acknowledged.
+pub async fn assert_queue_continues(url: &str) {
+    let job = claim(url).await;
+    let records = job["records"].as_array().unwrap();
+    assert_eq!(job["stream"], "work/one");
+    assert_eq!(
+        Vec::from_iter(records.iter().map(|it| &it["body"])),
+        ["second", "third"]
+    );
 }
 
 /// `offset` follows the second message of `chat`. By default it is read from the stream `offset`.

@@ -206,6 +206,9 @@ pub async fn assert_usable(node: &Running, release: &Release) {
     if release.version >= 5 {
         super::kept_durable::assert_watch_works(&node.url, "runs/before").await;
     }
+    if release.version >= 6 {
+        super::kept_durable::assert_queue_continues(&node.url).await;
+    }
     Life::append_to_kept([node.url.as_str()]).await;
     assert_eq!(
         node.meta.version().unwrap().0,
@@ -298,8 +301,8 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
     let dir = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
     let dir = dir.expect("set MILLRACE_KEPT_NODES to the absolute path of a directory with archives");
     let mut archives = archives_below(&dir);
-    // `account.rs` opens a copy of this one.
-    archives.retain(|it| !it.ends_with("a2e026f-account.tar.zst"));
+    // `account.rs` opens copies of these.
+    archives.retain(|it| !it.to_string_lossy().ends_with("-account.tar.zst"));
     assert!(
         !archives.is_empty(),
         "no archives in {}: set MILLRACE_KEPT_NODES to a directory that has some",
@@ -316,6 +319,9 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
             }
             if node.meta.version().unwrap().0 >= 5 {
                 super::kept_durable::assert_watch_works(&node.url, "runs/new").await;
+            }
+            if node.meta.version().unwrap().0 >= 6 {
+                super::kept_durable::assert_queue_continues(&node.url).await;
             }
         };
         let besides = async |node: &Running| {
