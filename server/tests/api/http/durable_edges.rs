@@ -375,3 +375,24 @@ async fn errors_that_share_a_code_have_a_reason() {
     );
     assert_eq!(api.get("/streams/missing").await.json().get("reason"), None);
 }
+
+#[tokio::test]
+async fn a_character_that_is_split_between_appends_arrives_whole_in_one_event() {
+    let (api, text) = (Api::new().await, ("content-type", "text/plain"));
+    send(&api, "PUT s", &[text], "").await.expect(201);
+    let follow = api.client.get(url(&api, "s?offset=-1&live=sse"));
+    let mut response = follow.send().await.unwrap();
+    events_through(&mut response, "upToDate").await;
+    let mut data = Vec::new();
+    for part in [&b"a\xe2"[..], b"\x82", b"\xacb", b"c"] {
+        let append = api.client.post(url(&api, "s")).header(text.0, text.1);
+        Reply::of(append.body(part)).await.expect(204);
+        let received = events_through(&mut response, "upToDate").await;
+        data.extend(
+            received
+                .lines()
+                .find_map(|line| line.strip_prefix("data:").map(str::to_owned)),
+        );
+    }
+    assert_eq!(data, ["a", "", "€b", "c"]);
+}

@@ -85,6 +85,8 @@ struct Events {
     told: Option<(SeqNum, bool)>,
     is_closed: bool,
     unfinished: Option<BinaryEvent>,
+    /// The first bytes of a character that a later append completes. Clients decode each event on its own.
+    partial_char: Vec<u8>,
 }
 
 /// A `data` event with a line of base64 for each page.
@@ -147,6 +149,7 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
         told: None,
         is_closed: false,
         unfinished: None,
+        partial_char: Vec::new(),
     };
     let first = events.next(access).await?;
     let follower = Box::new(Follower {
@@ -180,7 +183,7 @@ impl Follower {
     async fn run(mut self: Box<Self>, first: Bytes, output: Output) -> Result<(), Broken> {
         send(&output, first).await?;
         while !self.events.is_closed {
-            if self.events.unfinished.is_none() {
+            if self.events.is_at_boundary() {
                 self = output.write_from(self).await?;
             }
             // Boxed, so that the many followers at the tail have no room for it.
@@ -198,7 +201,7 @@ impl Follower {
 
     /// `None` ends the response.
     async fn next(&mut self) -> Option<Bytes> {
-        let next = if self.events.unfinished.is_some() {
+        let next = if !self.events.is_at_boundary() {
             self.events.next(&self.access).await
         } else {
             timeout_at(self.lifetime.deadline(), self.events.next(&self.access))
@@ -220,8 +223,12 @@ impl Source for Box<Follower> {
         }
         let (form, events) = (self.events.form, &mut self.events);
         let encode = |page: &Page| {
-            let mut out = has_content(page).then(Vec::new)?;
-            write_data(&mut out, form, page);
+            let content = has_content(page).then(|| content(form, page))?;
+            if form == Form::DurableText && complete_len(&content) < content.len() {
+                return None;
+            }
+            let mut out = Vec::new();
+            write_data(&mut out, form, &content);
             out.shrink_to_fit();
             Some(out.into())
         };
@@ -238,6 +245,23 @@ impl Source for Box<Follower> {
 }
 
 impl Events {
+    /// Whether a client that reconnects now loses nothing.
+    fn is_at_boundary(&self) -> bool {
+        self.unfinished.is_none() && self.partial_char.is_empty()
+    }
+
+    /// The page's content. Text ends with a complete character, unless the stream ends there.
+    fn take_content(&mut self, page: &Page) -> Vec<u8> {
+        let mut content = content(self.form, page);
+        if self.form == Form::DurableText {
+            content.splice(..0, std::mem::take(&mut self.partial_char));
+            if !page.is_closed {
+                self.partial_char = content.split_off(complete_len(&content));
+            }
+        }
+        content
+    }
+
     async fn next(&mut self, access: &Access) -> Result<Bytes, Failure> {
         let page = if self.unfinished.is_some() || self.told.is_none() {
             // A stopping node completes an event and begins the response, because the npm client reconnects only after a
@@ -274,8 +298,8 @@ impl Events {
                 return out;
             }
             self.id(page.next, false).end_event(&mut out);
-        } else if has_content(page) {
-            write_data(&mut out, self.form, page);
+        } else if has_content(page) || (page.is_closed && !self.partial_char.is_empty()) {
+            write_data(&mut out, self.form, &self.take_content(page));
             self.id(page.next, false).end_event(&mut out);
         }
         self.write_control(&mut out, self.id(page.next, page.is_closed), page.is_up_to_date);
@@ -304,14 +328,28 @@ impl Events {
     }
 }
 
-/// Writes a page as a `data` event, up to its ID. Every line gets a field of its own, so that content cannot pose as an event.
-fn write_data(out: &mut Vec<u8>, form: Form, page: &Page) {
+fn content(form: Form, page: &Page) -> Vec<u8> {
+    Content::new(form == Form::DurableJson).render(page, true)
+}
+
+/// The length of UTF-8 text without an incomplete character at its end.
+fn complete_len(text: &[u8]) -> usize {
+    let is_incomplete = |at: &usize| {
+        str::from_utf8(&text[*at..])
+            .is_err_and(|error| error.valid_up_to() == 0 && error.error_len().is_none())
+    };
+    (text.len().saturating_sub(3)..text.len())
+        .find(is_incomplete)
+        .unwrap_or(text.len())
+}
+
+/// Writes a `data` event, up to its ID. Every line gets a field of its own, so that content cannot pose as an event.
+fn write_data(out: &mut Vec<u8>, form: Form, content: &[u8]) {
     out.extend_from_slice(b"event: data\n");
-    let content = Content::new(form == Form::DurableJson).render(page, true);
     if form == Form::DurableBase64 {
-        return write_base64(out, &content);
+        return write_base64(out, content);
     }
-    let mut payload = &content[..];
+    let mut payload = content;
     loop {
         let len = payload.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
         let (line, rest) = payload.split_at(len.unwrap_or(payload.len()));
