@@ -1,4 +1,5 @@
-//! Corrects environment variables that came from files with stray line breaks or empty values, or from a platform.
+//! Corrects environment variables that came from files with stray line breaks or empty values, or from a platform, and
+//! finds misspelled ones.
 
 use std::ffi::OsStr;
 
@@ -45,6 +46,37 @@ pub fn tidy() {
         // SAFETY: as above.
         unsafe { std::env::set_var("NO_PROXY", hosts) };
     }
+}
+
+/// Fails if a variable looks like a misspelled setting, since the node would run without its tokens, store or backups.
+/// Other unknown names pass, because platforms set some, and a newer release may have more settings.
+pub fn refuse_misspelled(settings: &clap::Command) -> anyhow::Result<()> {
+    for (name, _) in std::env::vars_os() {
+        if let Some(meant) = name.to_str().and_then(|name| meant_by(name, settings)) {
+            anyhow::bail!(
+                "unknown variable {}: rename it to {meant}, or unset it",
+                name.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The variable of the setting that differs from an unknown `name` by one typing error, or by `_URL` at its end.
+fn meant_by<'a>(name: &str, settings: &'a clap::Command) -> Option<&'a str> {
+    let variables = || {
+        settings
+            .get_arguments()
+            .filter_map(|arg| Some((arg, arg.get_env()?.to_str()?)))
+    };
+    if !name.starts_with("MILLRACE_") || variables().any(|(_, known)| known == name) {
+        return None;
+    }
+    let near = variables().find(|(arg, known)| {
+        let is_url = arg.get_value_names().is_some_and(|names| names == ["URL"]);
+        strsim::osa_distance(name, known) == 1 || (is_url && name.strip_suffix("_URL") == Some(known))
+    });
+    near.map(|(_, known)| known)
 }
 
 /// `NO_PROXY` with this machine added, if a proxy is set. A proxy cannot reach a store or a collector on loopback.
@@ -98,6 +130,38 @@ mod tests {
                 assert!(!is_link, "{name}");
             }
             commands.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn only_names_close_to_a_setting_are_taken_for_misspellings() {
+        let cli = <crate::Cli as clap::CommandFactory>::command();
+        let meant = |name| {
+            meant_by(
+                &format!("MILLRACE_{name}"),
+                cli.find_subcommand("server").unwrap(),
+            )
+        };
+        for (name, setting) in [
+            ("AUHT", "AUTH"),
+            ("BACKUPS", "BACKUP"),
+            ("STORE_URL", "STORE"),
+            ("DATADIR", "DATA_DIR"),
+        ] {
+            assert_eq!(meant(name), Some(format!("MILLRACE_{setting}").as_str()));
+        }
+        for name in [
+            "AUTH",
+            "PORT",
+            "URL",
+            "TOKEN",
+            "CACHE",
+            "ROOT",
+            "CLUSTER_URL",
+            "STORE_PORT",
+            "JOB_TAG",
+        ] {
+            assert_eq!(meant(name), None, "{name}");
         }
     }
 

@@ -44,6 +44,7 @@ pub struct MissingSetting(String);
 
 /// The settings from flags and variables, over those of the file.
 pub fn with_file(given: &Settings, file: Option<&Path>) -> anyhow::Result<Settings> {
+    crate::environment::refuse_misspelled(&ServerArgs::augment_args(clap::Command::new("server")))?;
     let all = match file {
         None => given.clone(),
         Some(path) => given.clone().over(Settings::from_file(path)?),

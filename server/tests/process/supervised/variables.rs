@@ -123,3 +123,11 @@ async fn a_store_with_a_private_ca_is_trusted_if_named_and_otherwise_ends_the_st
         stop(node).await;
     }
 }
+
+#[tokio::test]
+async fn a_misspelled_variable_stops_the_start() {
+    let place = Place::new();
+    let mut check = millrace(&["server", "--check"]);
+    let said = exits_with(1, place.spawn(check.env("MILLRACE_AUHT", "tokens"))).await;
+    assert!(said.contains("rename it to MILLRACE_AUTH"), "{said}");
+}
