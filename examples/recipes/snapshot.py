@@ -10,6 +10,8 @@ async def load(stream: S2Stream) -> tuple[int, int]:
         for record in (await stream.read(start=SeqNum(position))).records:
             if (b"type", b"snapshot") in record.headers:
                 balance = int(record.body)
+            elif record.seq_num != position:
+                raise RuntimeError(f"records {position} to {record.seq_num - 1} have expired")
             elif not record.is_command_record():
                 balance += int(record.body)
             position = record.seq_num + 1

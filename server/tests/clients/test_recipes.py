@@ -143,6 +143,9 @@ class RecipesTest(RecipeCase):
         self.assertEqual((await self.stream.read(start=SeqNum(0))).records[0].seq_num, 1501)
         await append(self.stream, b"10")
         self.assertEqual(await load(self.stream), (3009, 1504))
+        await append(self.stream, CommandRecord.trim(1503))
+        with self.assertRaisesRegex(RuntimeError, "0 to 1502 have expired"):
+            await load(self.stream)
 
 
 if __name__ == "__main__":
