@@ -89,7 +89,7 @@ paths:
       summary: Create a basin, or replace its configuration
       description: |
         Without `config`, an existing basin is left unchanged. With it, omitted fields return to their defaults,
-        including `stream_cipher`. Configuration at the wrong level of the body gets 400.
+        except `stream_cipher` and the default `retention_policy`, which are kept. Configuration at the wrong level of the body gets 400.
       security: [{token: [create-basin, reconfigure-basin]}]
       requestBody:
         content: {application/json: {schema: {$ref: "#/components/schemas/EnsureBasinRequest"}}}
@@ -116,6 +116,11 @@ paths:
       tags: [basins]
       summary: Delete a basin and its streams
       security: [{token: [delete-basin]}]
+      parameters:
+        - name: if_empty
+          in: query
+          description: Not in S2. Answers 409 if the basin has a stream, even outside the token's scope. A stream that is created during the request may be missed.
+          schema: {type: boolean}
       responses:
         "202": {description: The deletion continues in the background.}
         default: {$ref: "#/components/responses/Error"}
@@ -332,6 +337,23 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/ReadLink"}}}
         default: {$ref: "#/components/responses/Error"}
 
+  /v1/permissions:
+    get:
+      operationId: getPermissions
+      tags: [tokens]
+      summary: List the operations that the caller may use
+      description: Not in S2. An omitted name stands for any name in the token's scope. The basin and stream need not exist.
+      security: [{token: []}]
+      parameters:
+        - {name: basin, in: query, schema: {type: string}}
+        - {name: stream, in: query, description: Needs `basin`., schema: {type: string}}
+      responses:
+        "200":
+          description: The names of the operations, as in a token's `ops`.
+          content:
+            application/json:
+              schema: {type: object, required: [operations], properties: {operations: {type: array, items: {type: string}}}}
+        default: {$ref: "#/components/responses/Error"}
   /v1/access-tokens:
     get:
       operationId: listAccessTokens
@@ -966,7 +988,7 @@ components:
     EncryptionKey:
       name: s2-encryption-key
       in: header
-      description: The key of an encrypted stream, in base64.
+      description: The key of an encrypted stream, in base64. An append gets `bad_header` if it is not the key of the stream's first records, or if the stream has no cipher.
       schema: {type: string}
     AutoCreateConfig:
       name: s2-stream-config

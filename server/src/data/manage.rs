@@ -152,9 +152,6 @@ pub struct DeleteArgs {
     pub name: Name,
 
     /// Delete a basin together with its streams
-    ///
-    /// Without it, a basin is kept if the token can list a stream in it. Streams outside the token's scope do
-    /// not protect it.
     #[arg(long)]
     recursive: bool,
 
@@ -175,18 +172,25 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
         at_most_once(async || stream.api.request(Method::DELETE, "").fetch().await).await?;
     } else {
         let (endpoint, basin) = (args.connection.endpoint().await?, &args.name.basin);
+        let has_streams = || {
+            Exit::Conflict.because(format!(
+                "basin {basin} has streams; pass --recursive to delete them with it"
+            ))
+        };
+        // Other servers ignore `if_empty`, which also finds streams outside the token's scope.
         let mut pages = Pages::new(&endpoint, basin, "");
         while !args.recursive
             && let Some(streams) = pages.next().await?
         {
             if !streams.is_empty() {
-                return Err(Exit::Conflict.because(format!(
-                    "basin {basin} has streams; pass --recursive to delete them with it"
-                )));
+                return Err(has_streams());
             }
         }
-        let path = format!("basins/{basin}");
-        at_most_once(async || endpoint.account(Method::DELETE, &path).fetch().await).await?;
+        let path = format!("basins/{basin}?if_empty={}", !args.recursive);
+        match at_most_once(async || endpoint.account(Method::DELETE, &path).fetch().await).await {
+            Err(error) if error.has_code(ErrorCode::ResourceAlreadyExists) => return Err(has_streams()),
+            deleted => deleted?,
+        };
     }
     confirm(
         args.json,

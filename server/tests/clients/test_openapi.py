@@ -190,6 +190,7 @@ class NodeTest(unittest.TestCase):
         export = self.call("exportStream", stream="fork", stream_seq=True)
         self.assertTrue(export["fork"] and export["expiry"] and export["tags"]["inherited"])
 
+        self.assertIn("append", self.call("getPermissions", stream="s")["operations"])
         self.call("getImportSupport")
         self.call("setBasinImport", body=self.call("getBasinImport") | {"importing": True})
         start, tail = {"seq_num": 5, "timestamp": 1}, {"seq_num": 9, "timestamp": 2}

@@ -1,9 +1,10 @@
-//! `/v1/access-tokens`: issue, list, revoke.
+//! `/v1/access-tokens`: issue, list, revoke. `/v1/permissions`: the caller's own operations.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use millrace_api::json;
+use millrace_api::name::{BasinName, StreamName};
 use serde::Deserialize;
 
 use super::Call;
@@ -67,4 +68,23 @@ pub(super) async fn revoke(
             .insert(OTHER_LOCATIONS, HeaderValue::from_static("true"));
     }
     Ok(response)
+}
+
+#[derive(Deserialize)]
+pub(super) struct PermissionsQuery {
+    basin: Option<BasinName>,
+    stream: Option<StreamName>,
+}
+
+pub(super) async fn permissions(
+    call: Call,
+    Parsed(query): Parsed<PermissionsQuery>,
+) -> Result<Response, Failure> {
+    let operations = call
+        .access
+        .permissions(query.basin.as_ref(), query.stream.as_ref())?;
+    Ok(reply::json(
+        StatusCode::OK,
+        &serde_json::json!({"operations": operations}),
+    ))
 }

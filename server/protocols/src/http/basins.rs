@@ -7,6 +7,7 @@ use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConfigLayout, Rfc3339};
 use millrace_server_service::operations::types::{BasinInfo, CreateBasin};
+use serde::Deserialize;
 
 use super::provision::provisioned;
 use super::query::{ListQuery, Parsed};
@@ -90,8 +91,22 @@ pub(super) async fn reconfigure(
     Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))
 }
 
-pub(super) async fn delete(call: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
-    call.access.delete_basin(&basin).await?;
+#[derive(Deserialize)]
+pub(super) struct DeleteQuery {
+    #[serde(default)]
+    if_empty: bool,
+}
+
+pub(super) async fn delete(
+    call: Call,
+    BasinPath(basin): BasinPath,
+    Parsed(query): Parsed<DeleteQuery>,
+) -> Result<Response, Failure> {
+    if query.if_empty {
+        call.access.delete_empty_basin(&basin).await?;
+    } else {
+        call.access.delete_basin(&basin).await?;
+    }
     Ok(reply::empty(StatusCode::ACCEPTED))
 }
 

@@ -79,6 +79,7 @@ fn table() -> Vec<(&'static str, Endpoint, Option<Operation>)> {
         ("/v1/access-tokens",                   get(access_tokens::list),        Some(ListAccessTokens)),
         ("/v1/access-tokens",                   post(access_tokens::issue),      Some(IssueAccessToken)),
         ("/v1/access-tokens/{id}",              delete(access_tokens::revoke),   Some(RevokeAccessToken)),
+        ("/v1/permissions",                     get(access_tokens::permissions), None),
         ("/v1/metrics",                         get(metrics::account),           Some(AccountMetrics)),
         ("/v1/metrics/{basin}",                 get(metrics::basin),             Some(BasinMetrics)),
         ("/v1/metrics/{basin}/{stream}",        get(metrics::stream),            Some(StreamMetrics)),

@@ -3,7 +3,7 @@
 use millrace_api::access::{Names, Operation};
 use millrace_api::config::{BasinConfig, BasinReconfiguration, Named};
 use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
-use millrace_api::name::{AccessTokenId, BasinName, LocationName};
+use millrace_api::name::{AccessTokenId, BasinName, LocationName, StreamName};
 use millrace_server_base::error::ServiceError;
 
 use super::{Access, narrowed};
@@ -91,6 +91,34 @@ impl Access {
     pub async fn delete_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
         self.may_on_basin(Operation::DeleteBasin, name)?;
         self.frontend.delete_basin(&self.ctx, name).await
+    }
+
+    /// Refused if the basin has a stream, even one that the caller may not list.
+    pub async fn delete_empty_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
+        self.may_on_basin(Operation::DeleteBasin, name)?;
+        self.frontend.require_no_streams(name).await?;
+        self.frontend.delete_basin(&self.ctx, name).await
+    }
+
+    /// The operations that the caller may use on these names. An omitted name stands for any in its scope.
+    pub fn permissions(
+        &self,
+        basin: Option<&BasinName>,
+        stream: Option<&StreamName>,
+    ) -> Result<Vec<Operation>, ServiceError> {
+        let caller = &self.ctx.caller;
+        caller.check()?;
+        let stream = stream.map(|it| caller.whole(it)).transpose()?;
+        let is_allowed = |operation: &Operation| {
+            let basin = basin.filter(|_| operation.is_on_basin());
+            let stream = stream
+                .as_ref()
+                .filter(|_| basin.is_some() && operation.is_on_stream());
+            caller.may_somewhere(*operation, basin)
+                && stream.is_none_or(|it| caller.may(*operation, basin, Some(it), None).is_ok())
+                && self.leave_audit_alone(*operation, basin).is_ok()
+        };
+        Ok(Operation::ALL.iter().copied().filter(is_allowed).collect())
     }
 
     pub async fn list_locations(&self) -> Result<Vec<LocationName>, ServiceError> {

@@ -59,6 +59,22 @@ impl Frontend {
         })
     }
 
+    /// Fails if the basin has a stream that is not being deleted.
+    pub(crate) async fn require_no_streams(&self, basin: &BasinName) -> Result<(), ServiceError> {
+        let mut request = ListRequest::default();
+        loop {
+            let page = self.list_streams(basin, request.clone()).await?;
+            if page.items.iter().any(|it| it.deleted_at_ms.is_none()) {
+                let why = format!("basin {basin} has streams");
+                return Err(ServiceError::new(ErrorCode::ResourceAlreadyExists, why));
+            }
+            match page.items.last() {
+                Some(last) if page.has_more => request.start_after = last.name.to_string(),
+                _ => return Ok(()),
+            }
+        }
+    }
+
     /// Fails with `basin_not_found` unless the basin exists.
     pub async fn require_basin(&self, basin: &BasinName) -> Result<(), ServiceError> {
         self.admit()?;

@@ -301,3 +301,32 @@ async fn no_response_may_be_cached() {
         );
     }
 }
+
+#[tokio::test]
+async fn permissions_follow_the_scope_and_the_audit_basins_rule() {
+    let node = super::audit::audited();
+    let operator = operator_of(&node).await;
+    let scope = json!({"basins": {"prefix": "the-"}, "streams": {"prefix": "a/"}});
+    let user = user(&operator, &["list-basins", "list-streams", "append"], scope).await;
+    let of = async |api: &Api, query| {
+        api.get(&format!("/permissions?{query}")).await.expect(200).json()["operations"].clone()
+    };
+    for (query, count) in [
+        ("", 3),
+        ("basin=the-basin&stream=a/1", 3),
+        ("basin=the-basin&stream=b/1", 2),
+        ("basin=other-basin", 1),
+        ("basin=the-audit", 1),
+    ] {
+        assert_eq!(
+            of(&user, query).await,
+            json!(["list-basins", "list-streams", "append"][..count]),
+            "{query}"
+        );
+    }
+    let in_audit = of(&operator, "basin=the-audit&stream=events").await.to_string();
+    assert!(
+        in_audit.contains("\"read\"") && !in_audit.contains("append"),
+        "{in_audit}"
+    );
+}

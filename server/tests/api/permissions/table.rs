@@ -184,7 +184,8 @@ pub fn rows() -> Vec<Row> {
     vec![
         reads("list basins", Stream, call(Call::ListBasins(list())), &[Op::ListBasins], account, &[]),
         changes("create a basin", NoBasin, call(Call::CreateBasin(json!({}))), &[Op::CreateBasin], basin, &[NewBasin]),
-        changes("ensure a missing basin", NoBasin, call(Call::EnsureBasin(json!({}))), ensure_basin, basin, &[NewBasin]),
+        // Without a retention, the Rust client first tries to create it.
+        changes("ensure a missing basin", NoBasin, call(Call::EnsureBasin(json!({"default_stream_config": {"retention_policy": {"age": 999}}}))), ensure_basin, basin, &[NewBasin]),
         changes("ensure an existing basin", Stream, call(Call::EnsureBasin(basin_config())), ensure_basin, basin, &[]),
         reads("get a basin", Stream, call(Call::GetBasin), &[Op::GetBasinConfig], basin, &[]),
         changes("reconfigure a basin", Stream, call(Call::ReconfigureBasin(basin_config())), &[Op::ReconfigureBasin], basin, &[]),
@@ -235,6 +236,7 @@ pub fn rows() -> Vec<Row> {
             .with_stream_config(),
         reads("create a read link", Stream, call(Call::CreateLink), &[Op::Read], stream, &[]),
 
+        reads("ask for the token's permissions", Stream, get("/v1/permissions"), &[], account, &[]),
         reads("ask whether imports work", Stream, get("/v1/import"), &[], account, &[]),
         reads("export a stream", Stream, get("/v1/streams/{stream}/export"), &[Op::Read], stream, &[]),
         reads("export with Stream-Seq", Stream, get("/v1/streams/{stream}/export?stream_seq=true"), &[Op::Read], stream, &[Flushes]),
