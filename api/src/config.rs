@@ -79,7 +79,7 @@ impl Cipher {
 pub struct StreamConfig {
     /// The storage class. Default: Express.
     pub storage_class: Option<StorageClass>,
-    /// How long records are kept. **Default: seven days.**
+    /// How long records are kept. **Default: seven days,** but a basin that `millrace-client` creates keeps its records.
     pub retention: Option<RetentionPolicy>,
     /// The source of timestamps. Default: [`TimestampingMode::ClientPrefer`].
     pub timestamping_mode: Option<TimestampingMode>,
@@ -174,6 +174,16 @@ pub struct BasinConfig {
     pub create_stream_on_append: bool,
     /// Whether reading a missing stream creates it.
     pub create_stream_on_read: bool,
+}
+
+impl BasinConfig {
+    /// The configuration with which Millrace's own tools create a basin: unless it sets a retention, records are kept.
+    pub fn keeping_records(mut self) -> Self {
+        self.default_stream_config
+            .retention
+            .get_or_insert(RetentionPolicy::Infinite);
+        self
+    }
 }
 
 /// A change to one optional field of a configuration.

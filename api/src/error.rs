@@ -81,7 +81,7 @@ impl fmt::Display for ErrorCode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorReason {
     AuditReadOnly,
-    /// The key of an encrypted stream is missing or malformed.
+    /// The encryption key is missing, malformed or wrong, or the stream has no cipher.
     EncryptionKey,
     /// A deleted stream keeps its name until its forks are deleted, so waiting does not free it.
     HeldByForks,

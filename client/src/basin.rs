@@ -46,7 +46,7 @@ impl Basin {
         Ok(Stream::new(self.shared.clone(), self.name.clone(), name))
     }
 
-    /// Creates the basin.
+    /// Creates the basin. Unless `config` sets a default retention, its streams keep their records forever.
     ///
     /// The request carries a random idempotency token, so it is retried automatically. To retry after a cancellation or
     /// a restart of your program, use [`create_with_token`](Self::create_with_token).
@@ -68,7 +68,7 @@ impl Basin {
     async fn create_as(&self, config: BasinConfig, token: String) -> Result<BasinInfo, Error> {
         let message = CreateBasinRequest {
             basin: self.name.to_string(),
-            config: Some(config.into()),
+            config: Some(config.keeping_records().into()),
             location: None,
             request_token: Some(token),
         };
@@ -89,8 +89,17 @@ impl Basin {
     /// Creates the basin, or replaces its configuration. To keep an existing configuration, use
     /// [`create_if_missing`](Self::create_if_missing).
     ///
-    /// Unset fields return to their defaults, including the cipher for new streams. The call is idempotent.
+    /// An existing basin keeps an unset cipher and default retention; other unset fields return to their defaults. A new
+    /// one keeps its records, as with [`create`](Self::create). The call is idempotent.
     pub async fn ensure(&self, config: BasinConfig) -> Result<(Outcome, BasinInfo), Error> {
+        // The server would give a new basin the seven days of S2's API.
+        if config.default_stream_config.retention.is_none() {
+            let created = self.create(config).await;
+            if let Ok(info) = created {
+                return Ok((Outcome::Created, info));
+            }
+            was_missing(created)?;
+        }
         let message = EnsureBasinRequest {
             basin: self.name.to_string(),
             config: Some(config.into()),

@@ -39,7 +39,7 @@
 //! | Read or follow a whole stream | [`ReadSession`] |
 //! | Handle new records with a pool of workers | [`Queue::work`] |
 //! | Learn which streams have new records | [`Stream::create_watch`], [`Stream::follow_watch`] |
-//! | Keep records for other than the default seven days | [`StreamConfig::retention`], [`Stream::trim`] |
+//! | Let records expire | [`StreamConfig::retention`], [`Stream::trim`] |
 //! | Control access | [`tokens`], [`Stream::read_link`], [`Stream::with_encryption_key`] |
 //!
 //! # Errors and retries

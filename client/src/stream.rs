@@ -59,8 +59,9 @@ impl Stream {
     /// Sets the encryption key for this handle's appends and reads.
     ///
     /// A stream is encrypted if its basin had a [`stream_cipher`](crate::BasinConfig::stream_cipher) when the stream
-    /// was created. Other streams ignore the key. The server encrypts and decrypts the records but does not store the
-    /// key, so **losing the key loses the records**.
+    /// was created. Appends to other streams are refused, and so are appends with another key than the stream's
+    /// first. The server encrypts and decrypts the records but does not store the key, so **losing the key loses the
+    /// records**.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));

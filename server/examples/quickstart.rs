@@ -3,8 +3,9 @@
 use futures::StreamExt;
 use s2_sdk::S2;
 use s2_sdk::types::{
-    AppendInput, AppendRecord, AppendRecordBatch, BasinName, CreateStreamInput, EnsureBasinInput, ReadFrom,
-    ReadInput, ReadLimits, ReadSessionConfig, ReadStart, ReadStop, S2Config, S2Endpoints, StreamName,
+    AppendInput, AppendRecord, AppendRecordBatch, BasinConfig, BasinName, CreateStreamInput,
+    EnsureBasinInput, ReadFrom, ReadInput, ReadLimits, ReadSessionConfig, ReadStart, ReadStop,
+    RetentionPolicy, S2Config, S2Endpoints, StreamConfig, StreamName,
 };
 
 #[tokio::main]
@@ -13,7 +14,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let s2 = S2::new(S2Config::new(token).with_endpoints(S2Endpoints::from_env()?))?;
 
     let name: BasinName = "rust-basin".parse()?;
-    s2.ensure_basin(EnsureBasinInput::new(name.clone())).await?;
+    // In S2's API, records otherwise expire after seven days.
+    let forever = StreamConfig::new().with_retention_policy(RetentionPolicy::Infinite);
+    let config = BasinConfig::new().with_default_stream_config(forever);
+    let input = EnsureBasinInput::new(name.clone()).with_config(config);
+    s2.ensure_basin(input).await?;
     let basin = s2.basin(name);
     let name: StreamName = "orders".parse()?;
     if let Err(error) = basin.create_stream(CreateStreamInput::new(name.clone())).await {

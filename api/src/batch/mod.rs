@@ -92,6 +92,7 @@ pub struct AppendBatch {
     /// The index of the last record that is encrypted with AES-256-GCM.
     last_with_gcm: Option<u32>,
     by_importer: bool,
+    key_check: Option<u64>,
     /// The last record is a `close` command, which is not among `commands`.
     closes: bool,
     durable: Option<Box<Durable>>,
@@ -193,6 +194,16 @@ impl AppendBatch {
             Parsed::Canonical(batch) => batch.finish(input, None),
             Parsed::Rewrite => unreachable!("the generated encoder is canonical"),
         }
+    }
+
+    /// Sets the [check value](crate::encrypted) of the key that encrypted it, for a stream that checks keys.
+    pub fn with_key_check(self, key_check: Option<u64>) -> Self {
+        Self { key_check, ..self }
+    }
+
+    /// See [`with_key_check`](Self::with_key_check). It is not part of its [input](Self::input).
+    pub fn key_check(&self) -> Option<u64> {
+        self.key_check
     }
 
     /// How its records are written.

@@ -16,8 +16,10 @@
 //! - **Associated data**: the id of the stream (16 bytes, big-endian), then bytes 0 to 6 of the body.
 //! - **Key**: HKDF-SHA256 of the client's key, without salt. Its info is `millrace record`, byte 1 of the body, and the
 //!   id of the stream. So a key serves one stream, and a stream that is created again under an old name has another.
+//! - **Check value**: the first 8 bytes, big-endian, of the same derivation with `key check` appended to the info. A
+//!   stream stores it once, and refuses appends with another.
 //!
-//! Each record stands alone: joined and rewritten frames may hold records under several keys. With the metered size in
+//! Each record stands alone: frames of a stream without a check value may hold records under several keys. With the metered size in
 //! clear, the limits of appends and reads are the same with and without a key. Versions and ciphers never get a second
 //! meaning.
 
@@ -37,6 +39,8 @@ const HEAD_LEN: usize = 6;
 pub const TAG_LEN: usize = 16;
 /// What the info of a key begins with.
 const KEY_LABEL: &[u8; 15] = b"millrace record";
+/// What follows [`key_info`] in the info of a check value.
+pub const KEY_CHECK_LABEL: &[u8] = b"key check";
 
 /// The head of a stored body.
 pub type Head = [u8; HEAD_LEN];

@@ -147,6 +147,11 @@ features! {
     Erasure since 6,
     /// Streams can be queues.
     Queues since 6,
+
+    /// Ensuring a basin keeps an omitted cipher and default retention.
+    KeptBasinSettings since 7,
+    /// A new encrypted stream accepts only the key of its first records.
+    KeyChecks since 7,
 }
 
 impl Version {

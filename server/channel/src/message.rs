@@ -323,6 +323,8 @@ pub enum Refusal {
     FencingTokenMismatch { actual: FencingToken },
     #[error("sequence number mismatch: the next sequence number is {next}")]
     SeqNumMismatch { next: SeqNum },
+    #[error("s2-encryption-key is not the key of this stream, which keeps the key of its first records")]
+    WrongKey,
     #[error("{}", .0.reason)]
     Declined(Declined),
     #[error("{0}")]
@@ -368,6 +370,7 @@ impl Refusal {
             | Self::NotFound
             | Self::FencingTokenMismatch { .. }
             | Self::SeqNumMismatch { .. }
+            | Self::WrongKey
             | Self::Declined(_)
             | Self::Invalid(_)
             | Self::SessionEnded
@@ -385,7 +388,10 @@ impl Refusal {
     pub fn is_condition(&self) -> bool {
         matches!(
             self,
-            Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } | Self::Declined(_)
+            Self::FencingTokenMismatch { .. }
+                | Self::SeqNumMismatch { .. }
+                | Self::WrongKey
+                | Self::Declined(_)
         )
     }
 

@@ -1,4 +1,4 @@
-//! Judges appends by a stream's idempotent producers and its last `Stream-Seq`.
+//! Judges appends by a stream's idempotent producers, its last `Stream-Seq` and the check value of its encryption key.
 //!
 //! An append that changes them is followed, in the same chunk, by a *stamp*: a frame with that change. A flush takes the
 //! durable changes into the metadata together with the stream's last records. A takeover merges the stamps since the
@@ -84,7 +84,7 @@ impl ProducerState {
     }
 
     /// An append was numbered up to `end`. Returns its stamp, which replaces all earlier stamps of the same producer.
-    pub fn sequenced(&mut self, conditions: &Conditions, end: SeqNum) -> Producers {
+    pub fn sequenced(&mut self, conditions: &Conditions, key_check: Option<u64>, end: SeqNum) -> Producers {
         let entry = conditions.producer.map(|request| {
             self.unknown.remove(&request);
             let known = self
@@ -107,6 +107,7 @@ impl ProducerState {
             entries: entry.into_iter().collect(),
             forgotten: None,
             stream_seq: stream_seq.map(Vec::from),
+            key_check: self.assigned.key_check.or(key_check),
         };
         self.assigned.merge(&stamp);
         stamp.forgotten = self.assigned.forgotten;

@@ -17,7 +17,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::command::Command;
 use millrace_api::config::{ResolvedStreamConfig, StorageClass, TimestampingMode};
-use millrace_api::durable::{Declined, Reason};
+use millrace_api::durable::{Conditions, Declined, Reason};
 use millrace_api::id::{BasinId, ChunkSeq, StreamId, StreamletId};
 use millrace_api::limits::AES_GCM_SEQ_NUM_MAX;
 use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
@@ -94,7 +94,7 @@ pub struct Streamlet {
     importing: bool,
     /// Its creation includes an append, which no other may overtake.
     has_first_append: bool,
-    /// `None` until an append names a producer or a `Stream-Seq`.
+    /// `None` until an append names a producer, a `Stream-Seq` or the check value of a key.
     producers: Option<Box<ProducerState>>,
 }
 
@@ -290,6 +290,11 @@ impl Streamlet {
         self.producers
             .as_ref()
             .is_some_and(|it| it.awaits_repetition(now))
+    }
+
+    /// As of `assigned`.
+    fn key_check(&self) -> Option<u64> {
+        self.producers.as_ref()?.assigned().key_check
     }
 
     fn assigned_producers(&self) -> Option<Box<Producers>> {
@@ -515,7 +520,9 @@ impl Streamlet {
             .get_or_insert_default()
             .judge(conditions, batch.closes(), now);
         if judged == Err(Reason::StreamSeq) && planted(Bug::RefusalAdvancesProducer) {
-            self.producers.get_or_insert_default().sequenced(conditions, tail);
+            self.producers
+                .get_or_insert_default()
+                .sequenced(conditions, None, tail);
         }
         judged.map_err(|reason| declined(reason, tail))
     }
@@ -531,6 +538,13 @@ impl Streamlet {
         let is_first = batch.conditions().is_some_and(|it| it.is_first);
         if self.awaits_first_append() && !is_first && !planted(Bug::FirstAppendOvertaken) {
             return Err(Refusal::NotFound);
+        }
+        if batch
+            .key_check()
+            .zip(self.key_check())
+            .is_some_and(|(sent, own)| sent != own)
+        {
+            return Err(Refusal::WrongKey);
         }
         let token = &self.fencing.token;
         if batch.fencing_token().is_some_and(|asked| asked != token) {
@@ -642,7 +656,15 @@ impl Streamlet {
             self.fencing.closed_at = Some(end.seq_num - 1);
         }
         let conditions = batch.conditions().filter(|it| it.are_remembered());
-        let stamp = conditions.map(|it| self.producers.get_or_insert_default().sequenced(it, end.seq_num));
+        let sets_key = batch.key_check().is_some() && self.key_check().is_none();
+        let stamp = (conditions.is_some() || sets_key).then(|| {
+            let producers = self.producers.get_or_insert_default();
+            producers.sequenced(
+                conditions.unwrap_or(&Conditions::default()),
+                batch.key_check(),
+                end.seq_num,
+            )
+        });
         (batch.has_commands() || stamp.is_some()).then(|| {
             Box::new(Commanded {
                 stamp,

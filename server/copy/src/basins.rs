@@ -114,15 +114,20 @@ async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) ->
     Ok(state.revision > 0 && has_client_streams && !has_source_streams)
 }
 
-/// Gives the target's basin the source's configuration, unless an earlier cut-over has released it.
+/// Gives the target's basin the source's configuration, as far as that is safe, unless an earlier cut-over has released it.
 pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
     let is_in_use = copier.in_use.lock().contains(&basin.name);
     if is_in_use || (copier.imports && !hold(copier, &basin.name).await?.importing) {
         return Ok(());
     }
     let before = if_found(copier.target.basin_config(&basin.name).await)?;
+    let mut config = basin.config.clone();
+    if let Some(before) = &before {
+        config.stream_cipher = config.stream_cipher.or(before.stream_cipher);
+        retention::keep_longer(&mut config, before);
+    }
     let body = EnsureBasinRequest {
-        config: Some(basin.config.clone()),
+        config: Some(config.clone()),
         location: None,
     };
     let request = copier
@@ -130,7 +135,7 @@ pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
         .account(Method::PUT, &format!("basins/{}", basin.name));
     request.json(&body).fetch().await?;
     if let Some(before) = before {
-        retention::note_basin(copier, basin, &before);
+        retention::note_basin(copier, basin, &before, &config);
     }
     Ok(())
 }

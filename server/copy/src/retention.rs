@@ -1,4 +1,4 @@
-//! Notes about a retention that the user may not expect at the target.
+//! Keeps the target's retention from shrinking, and reports settings that the user may not expect there.
 
 use std::time::Duration;
 
@@ -25,15 +25,36 @@ fn text(policy: RetentionPolicy) -> String {
     }
 }
 
-/// For a basin of the target that had the configuration `before`, and now has the source's.
-pub fn note_basin(copier: &Copier, basin: &Basin, before: &BasinConfig) {
-    let (before, now) = (default_of(before), default_of(&basin.config));
-    if before != now {
+/// Gives `config` the default retention of `existing` if that is longer.
+pub fn keep_longer(config: &mut BasinConfig, existing: &BasinConfig) {
+    let secs = |policy: &RetentionPolicy| match *policy {
+        RetentionPolicy::Infinite {} => u64::MAX,
+        RetentionPolicy::Age(secs) => secs,
+    };
+    let (asked, own) = (default_of(config), default_of(existing));
+    // It is set even if it is S2's default, because the server keeps an omitted one.
+    if asked != own {
+        let defaults = config.default_stream_config.get_or_insert_default();
+        defaults.retention_policy = Some(std::cmp::max_by_key(asked, own, secs));
+    }
+}
+
+/// For a basin of the target whose configuration has changed from `before` to `after`.
+pub fn note_basin(copier: &Copier, basin: &Basin, before: &BasinConfig, after: &BasinConfig) {
+    let [source, target, now] = [&basin.config, before, after].map(default_of);
+    if source != target {
         copier.progress.note(&format!(
-            "warning: the retention of new streams in basin {} is now {}, as at the source, instead of {}",
+            "warning: the retention of new streams in basin {} is {} at the source and was {} at the target; it is now {}",
             basin.name,
-            text(now),
-            text(before)
+            text(source),
+            text(target),
+            text(now)
+        ));
+    }
+    if basin.config.stream_cipher.is_none() && after.stream_cipher.is_some() {
+        copier.progress.note(&format!(
+            "warning: basin {} keeps its cipher at the target, so its new streams need a key, unlike at the source",
+            basin.name
         ));
     }
 }

@@ -28,9 +28,8 @@ use super::{confirm, confirm_and_explain, note};
 
 /// Create a basin or a stream
 ///
-/// A basin's configuration sets the defaults of its streams. If neither sets a retention, records are kept for
-/// 7 days, or forever in a stream with --content-type, --ttl or --expires-at. These three options cannot be
-/// changed later.
+/// A basin's configuration sets the defaults of its streams. A new basin keeps records forever unless
+/// --retention is given. The options --content-type, --ttl and --expires-at cannot be changed later.
 #[derive(Args)]
 pub struct CreateArgs {
     /// The basin or stream to create
@@ -157,12 +156,15 @@ pub async fn run(args: CreateArgs) -> Result<()> {
     let value = json!({"created": is_new});
     match args.config.retention() {
         Patch::Set(asked) if !is_new && !is_durable => warn_of_other_retention(&args, asked).await,
-        // These streams have defaults of their own.
-        Patch::Keep | Patch::Clear if is_new && (is_durable || args.watch.is_some()) => {
+        Patch::Set(RetentionPolicy::Infinite {}) if is_new => text += "; retention: infinite",
+        Patch::Keep | Patch::Clear if is_new && args.name.stream.is_none() => text += "; retention: infinite",
+        // The server has chosen it. A queue has no records.
+        Patch::Keep | Patch::Clear if is_new && args.queue.is_none() => {
             let found = match config_of(&args).await {
                 Ok(config) => retention(&config),
                 Err(_) if is_durable => "infinite, unless the basin sets one".to_owned(),
-                Err(_) => "1h".to_owned(),
+                Err(_) if args.watch.is_some() => "1h".to_owned(),
+                Err(_) => "the basin's default".to_owned(),
             };
             return confirm_and_explain(args.json, &value, &format!("{text}; retention: {found}"));
         }
@@ -205,6 +207,9 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
         Some(stream) => json!({"stream": stream, "config": args.config.for_stream()?}),
         None => json!({"basin": basin, "config": args.config.for_basin()}),
     };
+    if stream.is_none() && !matches!(args.config.retention(), Patch::Set(_)) {
+        body["config"]["default_stream_config"]["retention_policy"] = json!(RetentionPolicy::Infinite {});
+    }
     if let Some(prefix) = &args.watch {
         body["watch"] = json!(WatchSpec::new(prefix));
     }

@@ -97,7 +97,9 @@ fn explain(refusal: &Refusal) -> String {
     };
     let remedy = match refusal.code() {
         Some(ErrorCode::Authn) => "; set a valid token in S2_ACCESS_TOKEN or --token",
-        _ if refusal.has_reason(ErrorReason::EncryptionKey) => "; set the key in S2_ENCRYPTION_KEY",
+        _ if refusal.has_reason(ErrorReason::EncryptionKey) => {
+            "; the key is read from S2_ENCRYPTION_KEY or --encryption-key"
+        }
         _ => "",
     };
     format!("{} ({}){remedy}", error.message, error.code)

@@ -51,6 +51,7 @@ pub fn produced(end: u64, stream_seq: &str) -> Producers {
         }],
         forgotten: None,
         stream_seq: Some(stream_seq.into()),
+        key_check: None,
     }
 }
 
@@ -59,6 +60,7 @@ pub fn forgotten(through: u64, stream_seq: Option<&str>) -> Producers {
         entries: Vec::new(),
         forgotten: Some(through),
         stream_seq: stream_seq.map(Vec::from),
+        key_check: None,
     }
 }
 

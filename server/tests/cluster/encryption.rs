@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use millrace_api::config::{BasinConfig, Cipher};
+use millrace_api::config::{BasinConfig, BasinReconfiguration, Cipher, Patch};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
 use millrace_api::proto;
@@ -12,16 +12,54 @@ use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::types::CreateBasin;
 use millrace_server_service::operations::{Rendering, Writer};
 
-use crate::cell::{Cell, Submit, batch, decode, from_start, internal, stream};
+use crate::cell::{Cell, Running, Submit, batch, decode, eventually, from_start, internal, stream};
 
 /// A request to the node with a key of this byte.
 async fn with_key(cell: &Cell, node: usize, byte: u8) -> Access {
+    key_on(cell.running(node), byte).await
+}
+
+async fn key_on(node: &Running, byte: u8) -> Access {
     let request = http::Request::builder().header("s2-encryption-key", STANDARD.encode([byte; 32]));
     let (head, ()) = request.body(()).unwrap().into_parts();
-    let entrance = Entrance::new(cell.node(node).clone(), Auth::Open);
+    let entrance = Entrance::new(node.frontend.clone(), Auth::Open);
     let mut access = entrance.authenticate(&head, None).await.unwrap();
     access.read_key(&head.headers).unwrap();
     access
+}
+
+/// Gives the test's basin a cipher, and creates the stream with a record under key 1.
+pub async fn begin_with_key(node: &Running, name: &StreamName) {
+    let change = BasinReconfiguration {
+        stream_cipher: Patch::Set(Cipher::Aegis256),
+        ..Default::default()
+    };
+    node.frontend
+        .reconfigure_basin(internal(), &node.basin, change.into())
+        .await
+        .unwrap();
+    node.create(name).await.unwrap();
+    key_on(node, 1)
+        .await
+        .append(&node.basin, name, batch("first"))
+        .await
+        .unwrap();
+}
+
+/// The wrong key comes first, because a stream that had lost its check value would take that one.
+pub async fn assert_keeps_key(node: &Running, name: &StreamName) {
+    let append = async |key| {
+        key_on(node, key)
+            .await
+            .append(&node.basin, name, batch("x"))
+            .await
+    };
+    let refused = append(2).await.unwrap_err();
+    assert!(
+        refused.to_string().contains("not the key of this stream"),
+        "{refused}"
+    );
+    append(1).await.unwrap();
 }
 
 async fn read(cell: &Cell, node: usize, name: &StreamName, key: u8) -> Result<Vec<String>, ServiceError> {
@@ -102,5 +140,40 @@ async fn every_node_encrypts_for_every_owner_and_what_is_sent_again_is_applied_o
             );
         }
     }
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_keeps_its_key_through_a_move() {
+    let (cell, name) = (Cell::start().await, stream("secret"));
+    let others = cell.stream_per_owner().await;
+    begin_with_key(cell.running(0), &name).await;
+    let mut channels = others.iter().filter_map(|it| cell.channel_of(it));
+    cell.meta(0).linearize().await.unwrap();
+    let to = channels.find(|it| Some(*it) != cell.channel_of(&name)).unwrap();
+    cell.move_stream(&name, to).await;
+    for node in 0..3 {
+        assert_keeps_key(cell.running(node), &name).await;
+    }
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_takeover_finds_the_key_in_the_chunks() {
+    let (mut cell, name) = (Cell::start().await, stream("secret"));
+    begin_with_key(cell.running(0), &name).await;
+    assert_eq!(cell.running(0).flushed_records(&name), 0);
+    let owner = cell.owner(0, &name).unwrap();
+    cell.nodes[owner].take().unwrap().kill().await;
+    let other = cell.running((owner + 1) % 3);
+    eventually("the stream is served again", async || {
+        other
+            .frontend
+            .check_tail(internal(), &cell.basin, &name)
+            .await
+            .is_ok()
+    })
+    .await;
+    assert_keeps_key(other, &name).await;
     cell.stop_all().await;
 }

@@ -280,3 +280,23 @@ async fn a_restore_to_one_disk_ends_with_a_copy_on_each_of_three() {
         node.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_stream_keeps_its_key() {
+    let (dir, name) = (tempfile::tempdir().unwrap(), stream("secret"));
+    let node = start(&standalone(&dir.path().join("original"))).await;
+    node.ensure_basin().await;
+    crate::encryption::begin_with_key(&node, &name).await;
+    let (backup, only) = (
+        Backup::of(&node, &dir.path().join("backups")).await,
+        node.basin.clone(),
+    );
+    node.stop().await;
+    for (place, basin) in [("all", None), ("basin", Some(&only))] {
+        let settings = standalone(&dir.path().join(place));
+        backup.restore_with(&settings, basin, &|_| {}).await.unwrap();
+        let node = start(&settings).await;
+        crate::encryption::assert_keeps_key(&node, &name).await;
+        node.stop().await;
+    }
+}

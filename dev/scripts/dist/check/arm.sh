@@ -27,11 +27,11 @@ echo "ok: built for pages of 64 KiB"
 # take_over MACHINE SIGNAL: that architecture opens the shared data, appends to it, reads all of it, and is stopped.
 take_over() {
   local program=$1/bin/millrace cipher stream
-  local -x S2_ENCRYPTION_KEY=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
+  local -x S2_ENCRYPTION_KEY
   start_node "$program" dev --data-dir shared
   { seq --format "$1 $2 %g" 100; head -c 50000 /dev/urandom | base64 --wrap 9999; } | tee -a all > new
   for cipher in '' aegis-256 aes-256-gcm; do
-    stream=cipher-${cipher:-none}/records
+    stream=cipher-${cipher:-none}/records S2_ENCRYPTION_KEY=${cipher:+AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=}
     "$program" create --url "$url" "${stream%/*}" --if-not-exists --create-stream-on-append ${cipher:+--cipher $cipher}
     "$program" append --url "$url" "$stream" new
     "$program" read --url "$url" "$stream" | cmp - all

@@ -73,10 +73,11 @@ fn existing(txn: &mut Txn<'_>, c: &CreateBasin, mut basin: BasinRecord) -> Outco
             if c.location.is_some() && c.location != basin.location {
                 return Err(Refused::Invalid("the location of a basin cannot be changed".into()).into());
             }
-            if basin.class_name == c.class_name && is_as_asked(txn, &basin.config, &c.config)? {
+            let config = basin.ensured_config(c.config, txn.version()?);
+            if basin.class_name == c.class_name && is_as_asked(txn, &basin.config, &config)? {
                 return answer(Did::Noop, basin);
             }
-            basin.config = c.config;
+            basin.config = config;
             basin.class_name = c.class_name.clone();
             txn.write::<Basins>(&c.name, &basin);
             answer(Did::Updated, basin)

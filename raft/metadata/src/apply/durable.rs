@@ -54,7 +54,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateDurableStream, index: u64) -> Outcome
         }));
     }
     record.deadline_ms = record.deadline_after(now_ms);
-    stream::insert(txn, &record)?;
+    stream::insert(txn, &mut record)?;
     if let Some(most) = c.most {
         quotas::streams_must_be_within(txn, basin.id, most)?;
     }

@@ -44,7 +44,7 @@ pub fn begin(txn: &mut Txn<'_>, c: &BeginImport) -> Outcome<Response> {
         ended_at: None,
         json: c.json,
     };
-    let record = StreamRecord {
+    let mut record = StreamRecord {
         config: while_importing(class),
         class_name: create.class_name.clone(),
         cipher: c.cipher,
@@ -55,7 +55,7 @@ pub fn begin(txn: &mut Txn<'_>, c: &BeginImport) -> Outcome<Response> {
         import: Some(Box::new(import)),
         ..stream::blank(create, &basin)
     };
-    stream::insert(txn, &record)?;
+    stream::insert(txn, &mut record)?;
     if let Some(most) = c.most {
         quotas::streams_must_be_within(txn, basin.id, most)?;
     }

@@ -14,7 +14,7 @@ use crate::command::FORK_DEPTH_MAX;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
 use crate::record::watch::WATCH_TREE;
-use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
+use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Producers, Slot, StreamRecord};
 use crate::state::producers;
 use crate::state::table::{
     AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, PrefixNodes, ReadTable, SegmentObjects,
@@ -177,6 +177,11 @@ pub fn forget_producers(
     producers.stream_seq = producers.stream_seq.max(stream_seq);
     txn.write::<StreamProducers>(&stream, &producers);
     Ok(())
+}
+
+/// Sets the check value of a stream's key, unless it has one. Needs cluster version 7.
+pub fn set_key_check(txn: &mut Txn<'_>, stream: StreamId, key_check: u64) -> Result<(), StoreError> {
+    producers::merge(txn, stream, &Producers::of_key_check(key_check))
 }
 
 /// Invalidates the offsets after `tail`, whose records may be lost. Below cluster version 5, the row of a stream that S2's

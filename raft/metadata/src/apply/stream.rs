@@ -53,16 +53,17 @@ pub fn create_or_find(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<(Response,
 }
 
 fn new(txn: &mut Txn<'_>, c: &CreateStream, basin: &BasinRecord) -> Outcome<Response> {
-    let stream = blank(c, basin);
-    insert(txn, &stream)?;
+    let mut stream = blank(c, basin);
+    insert(txn, &mut stream)?;
     answer(Did::Created, stream)
 }
 
 /// Adds a stream whose name is free.
-pub fn insert(txn: &mut Txn<'_>, stream: &StreamRecord) -> Outcome<()> {
+pub fn insert(txn: &mut Txn<'_>, stream: &mut StreamRecord) -> Outcome<()> {
     if txn.row::<Streams>(&stream.id)?.is_some() {
         return Err(Refused::IdTaken.into());
     }
+    stream.checks_key = stream.cipher.is_some() && txn.version()?.has(Feature::KeyChecks);
     write(txn, stream);
     quotas::stream_changed(txn, stream, 1)
 }
@@ -81,6 +82,7 @@ pub fn blank(c: &CreateStream, basin: &BasinRecord) -> StreamRecord {
         config,
         class_name,
         cipher: basin.config.stream_cipher,
+        checks_key: false,
         created_at_ms: c.now_ms,
         request_key,
         tail: Default::default(),

@@ -46,7 +46,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
         fork: None,
         has_first_append: false,
     };
-    let record = StreamRecord {
+    let mut record = StreamRecord {
         cipher: None,
         durable: Some(Box::new(settings)),
         watch: Some(Box::new(watch)),
@@ -58,7 +58,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
             &basin,
         )
     };
-    stream::insert(txn, &record)?;
+    stream::insert(txn, &mut record)?;
     if let Some(most) = c.most {
         quotas::streams_must_be_within(txn, basin.id, most)?;
     }

@@ -13,7 +13,7 @@ messages! {
     InheritedTag = pb::InheritedTag { through, tag };
     Period = pb::uptime::Period { since_ms, until_ms };
     ProducerEntry = pb::producers::Entry { key, epoch, first_seq, last_seq, end };
-    Producers = pb::Producers { entries, forgotten, stream_seq };
+    Producers = pb::Producers { entries, forgotten, stream_seq, key_check };
     Tags = durable_settings::Tags { inherited, own };
     Uptimes = pb::Uptime { full as periods, standard, express };
 }
@@ -53,6 +53,6 @@ impl Producers {
 
     /// At least the length of [`encode`](Self::encode).
     pub fn encoded_len_max(&self) -> usize {
-        16 + 64 * self.entries.len() + self.stream_seq.as_ref().map_or(0, Vec::len)
+        27 + 64 * self.entries.len() + self.stream_seq.as_ref().map_or(0, Vec::len)
     }
 }

@@ -26,7 +26,7 @@ keyed_rows! {
     StreamRecord = pb::Stream {
         basin, name, config, class_name, cipher, created_at_ms, request_key, tail, fencing, trim, forgotten,
         open, last_closed, deletion, empty_since_ms, segments, unpacked_through, import, durable, deadline_ms, fork_of, forks,
-        tags, counts_while_deleted, watch,
+        tags, counts_while_deleted, watch, checks_key,
     } with id = |key: &StreamId| *key;
 
     Summary = pb::StreamSummary {

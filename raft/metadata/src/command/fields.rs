@@ -58,12 +58,17 @@ impl IssueToken {
 
 impl CommitFlush {
     pub fn fields_need(&self) -> Version {
+        let mut producers = self.streams.iter().flat_map(|it| &it.producers);
         needed_if(
             Feature::DurableStreams,
             self.streams
                 .iter()
                 .any(|it| it.fencing.closed_at.is_some() || it.producers.is_some()),
         )
+        .max(needed_if(
+            Feature::KeyChecks,
+            producers.any(|it| it.key_check.is_some()),
+        ))
     }
 }
 

@@ -1,8 +1,22 @@
-//! The settings that a stream keeps when a new configuration omits them, because the default would delete sooner.
+//! The settings that a basin or stream keeps when a new configuration omits them, because the default would delete
+//! sooner or store plaintext.
 
-use millrace_api::config::RetentionPolicy;
+use millrace_api::config::{BasinConfig, RetentionPolicy};
 
-use super::StreamRecord;
+use super::{BasinRecord, StreamRecord};
+use crate::version::{Feature, Version};
+
+impl BasinRecord {
+    /// Its configuration after it is ensured with `asked`.
+    pub fn ensured_config(&self, mut asked: BasinConfig, version: Version) -> BasinConfig {
+        if version.has(Feature::KeptBasinSettings) {
+            let retention = &mut asked.default_stream_config.retention;
+            *retention = retention.or(self.config.default_stream_config.retention);
+            asked.stream_cipher = asked.stream_cipher.or(self.config.stream_cipher);
+        }
+        asked
+    }
+}
 
 impl StreamRecord {
     /// Whether it certainly never had a record. The row of an active stream lags behind the tail.

@@ -377,6 +377,8 @@ pub struct StreamRecord {
     /// See [`millrace_api::config::Named`].
     pub class_name: Option<ClassName>,
     pub cipher: Option<Cipher>,
+    /// Whether appends must use the key of its first records. Older encrypted streams may have records under several keys.
+    pub checks_key: bool,
     pub created_at_ms: u64,
     pub request_key: Option<[u8; 32]>,
     /// Every earlier record is in segments. The timestamp is that of the last of them.

@@ -1,4 +1,4 @@
-//! The idempotent producers of a stream, and its last `Stream-Seq`.
+//! The idempotent producers of a stream, its last `Stream-Seq`, and the check value of its encryption key.
 //!
 //! The same type holds a whole table and a change to one. [`Producers::merge`] gives the same result in any order and
 //! with repeats, so a replay may meet changes that the metadata already has.
@@ -15,6 +15,9 @@ pub struct Producers {
     /// Producers whose latest append ends at or before this are forgotten. `None` if none ever was.
     pub forgotten: Option<SeqNum>,
     pub stream_seq: Option<Vec<u8>>,
+    /// Identifies the key of the stream's first encrypted records, if it [checks keys](super::StreamRecord::checks_key).
+    /// It never changes.
+    pub key_check: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +32,14 @@ pub struct ProducerEntry {
 }
 
 impl Producers {
+    /// A change that only sets the check value.
+    pub fn of_key_check(key_check: u64) -> Self {
+        Self {
+            key_check: Some(key_check),
+            ..Self::default()
+        }
+    }
+
     pub fn get(&self, key: u128) -> Option<&ProducerEntry> {
         self.position(key).ok().map(|at| &self.entries[at])
     }
@@ -42,6 +53,7 @@ impl Producers {
         if other.stream_seq > self.stream_seq {
             self.stream_seq.clone_from(&other.stream_seq);
         }
+        self.key_check = self.key_check.or(other.key_check);
         if let Some(end) = other.forgotten {
             self.forget_through(end);
         }

@@ -14,5 +14,6 @@ pub fn stamp(key: u128, end: u64) -> Producers {
         }],
         forgotten: None,
         stream_seq: (!end.is_multiple_of(3)).then(|| end.to_be_bytes().into()),
+        key_check: None,
     }
 }

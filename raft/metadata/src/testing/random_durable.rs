@@ -67,6 +67,7 @@ pub fn producers() -> impl Strategy<Value = Option<Box<Producers>>> {
     let change = |(key, end, forgotten)| {
         Box::new(Producers {
             forgotten,
+            key_check: (key == 2).then_some(7),
             ..stamp(key, end)
         })
     };

@@ -131,20 +131,33 @@ fn ensure_creates_updates_or_does_nothing() {
 }
 
 #[test]
-fn ensure_replaces_the_whole_configuration() {
-    let mut model = Model::default();
+fn ensure_replaces_the_configuration_but_from_version_7_keeps_an_omitted_cipher_and_retention() {
     let rich = BasinConfig {
         stream_cipher: Some(Cipher::Aegis256),
         create_stream_on_append: true,
         create_stream_on_read: true,
         ..config(60)
     };
-    model.ok(create_basin(rich));
-    let replaced = model.ok(again(CreateMode::Ensure, BasinConfig::default()));
-    assert_eq!(
-        (replaced.outcome, replaced.basin.config),
-        (Outcome::Updated, BasinConfig::default())
-    );
+    let kept = BasinConfig {
+        stream_cipher: rich.stream_cipher,
+        ..config(60)
+    };
+    let other = BasinConfig {
+        stream_cipher: Some(Cipher::Aes256Gcm),
+        ..config(5)
+    };
+    for (version, expected) in [(6, BasinConfig::default()), (7, kept)] {
+        let mut model = Model::at(Version(version));
+        model.ok(create_basin(rich));
+        for (asked, outcome, expected) in [
+            (BasinConfig::default(), Outcome::Updated, expected),
+            (BasinConfig::default(), Outcome::Noop, expected),
+            (other, Outcome::Updated, other),
+        ] {
+            let ensured = model.ok(again(CreateMode::Ensure, asked));
+            assert_eq!((ensured.outcome, ensured.basin.config), (outcome, expected));
+        }
+    }
 }
 
 /// What somebody chose may be the default.

@@ -179,6 +179,7 @@ fn the_end_sets_the_state_of_the_source_if_it_fits_the_records() {
         entries: Vec::new(),
         forgotten: Some(START),
         stream_seq: Some(b"7".into()),
+        key_check: None,
     };
     assert_eq!(model.view().producers(ID).unwrap(), Some(producers));
 }

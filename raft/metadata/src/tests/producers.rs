@@ -39,6 +39,7 @@ fn expected(changes: &[Producers]) -> Producers {
             .collect(),
         forgotten,
         stream_seq: changes.iter().rev().find_map(|it| it.stream_seq.clone()),
+        key_check: None,
     }
 }
 

@@ -610,3 +610,23 @@ fn pages_of_streams_miss_and_repeat_nothing() {
             .is_empty()
     );
 }
+
+#[test]
+fn only_encrypted_streams_created_from_version_7_check_keys() {
+    for stream_cipher in [None, Some(millrace_api::config::Cipher::Aegis256)] {
+        let mut model = Model::at(crate::version::Version(6));
+        model.ok(create_basin(BasinConfig {
+            stream_cipher,
+            ..BasinConfig::default()
+        }));
+        model.ok(create_stream("old", 1));
+        model.ok(SetVersion {
+            version: crate::version::Version(7),
+        });
+        model.ok(create_stream("new", 2));
+        assert_eq!(
+            [1, 2].map(|id| model.by_id(id).checks_key),
+            [false, stream_cipher.is_some()]
+        );
+    }
+}

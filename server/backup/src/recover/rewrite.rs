@@ -109,6 +109,9 @@ pub async fn apply(
     }
     for stale in plan.stale_producers {
         draft.edit(|txn| rewrite::forget_producers(txn, stale.stream, stale.tail, stale.stream_seq))?;
+        if let Some(key_check) = stale.key_check {
+            draft.edit(|txn| rewrite::set_key_check(txn, stale.stream, key_check))?;
+        }
     }
     for (stream, tail) in plan.uncertain_tails {
         draft.edit(|txn| rewrite::renew_tags(txn, stream, tail, setup.env.random_u128()))?;

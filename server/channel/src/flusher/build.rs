@@ -10,7 +10,7 @@ use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::command::{FlushedRecords, FlushedRun, FlushedStream};
-use millrace_metadata::query::Fencing;
+use millrace_metadata::query::{Fencing, Producers};
 use millrace_wal::Frame;
 use millrace_wal::segment::{Run, SegmentObject, SegmentObjectBuilder};
 
@@ -98,6 +98,14 @@ fn flushed(records: &StreamRecords, part: u32, run: &Run) -> FlushedStream {
     } else {
         commanded(&records.frames, place.first_seq..place.end_seq)
     };
+    // Until the last run is committed, the checkpoint stays and a takeover finds the stamps. A backup has no chunks, so
+    // the check value of the key comes with the first records.
+    let producers = if place.end_seq == cut.tail.seq_num {
+        cut.producers.clone()
+    } else {
+        let key_check = cut.producers.as_ref().and_then(|it| it.key_check);
+        key_check.map(|it| Box::new(Producers::of_key_check(it)))
+    };
     FlushedStream {
         stream: cut.stream,
         streamlet: cut.streamlet,
@@ -105,12 +113,7 @@ fn flushed(records: &StreamRecords, part: u32, run: &Run) -> FlushedStream {
         fencing,
         trim,
         forgotten: cut.forgotten.min(place.end_seq),
-        // Until the last run is committed, the checkpoint stays and a takeover finds the stamps.
-        producers: cut
-            .producers
-            .as_ref()
-            .filter(|_| place.end_seq == cut.tail.seq_num)
-            .cloned(),
+        producers,
     }
 }
 

@@ -39,6 +39,7 @@ pub fn append(batch: &AppendBatch, source: &Source) -> pb::Append {
         encrypted: batch.form() == Form::Encrypted,
         by_importer: batch.is_by_importer(),
         conditions: batch.conditions().map(conditions),
+        key_check: batch.key_check(),
     }
 }
 
@@ -55,7 +56,9 @@ pub fn batch(append: &pb::Append) -> Result<AppendBatch, Malformed> {
         None => AppendBatch::decode_as(form, append.input.clone()),
     };
     let batch = batch.map_err(|_| Malformed("invalid append"))?;
-    Ok(batch.with_importer(append.by_importer))
+    Ok(batch
+        .with_importer(append.by_importer)
+        .with_key_check(append.key_check))
 }
 
 pub fn writer_input(input: pb::WriterInput) -> WriterInput {
@@ -317,6 +320,7 @@ pub fn refusal_reply(refused: Refusal, applied: u64) -> Reply {
         Refusal::NotFound => Kind::NotFound(true),
         Refusal::FencingTokenMismatch { actual } => Kind::FencingTokenMismatch(actual.to_string()),
         Refusal::SeqNumMismatch { next } => Kind::SeqNumMismatch(next),
+        Refusal::WrongKey => Kind::WrongKey(true),
         Refusal::Declined(answer) => Kind::Declined(declined(answer)),
         Refusal::Invalid(why) => Kind::Invalid(why),
         Refusal::SessionEnded => Kind::SessionEnded(true),
@@ -346,6 +350,7 @@ pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
                 actual: FencingToken::new(actual).map_err(|_| Malformed("invalid fencing token"))?,
             },
             Kind::SeqNumMismatch(next) => Refusal::SeqNumMismatch { next },
+            Kind::WrongKey(_) => Refusal::WrongKey,
             Kind::Declined(answer) => Refusal::Declined(from_declined(answer)?),
             Kind::Invalid(why) => Refusal::Invalid(why),
             Kind::SessionEnded(_) => Refusal::SessionEnded,

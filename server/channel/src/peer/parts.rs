@@ -204,6 +204,7 @@ mod tests {
                 writer: numbered.then_some(writer),
                 encrypted: numbered,
                 by_importer: numbered,
+                key_check: numbered.then_some(7),
             })),
         }
     }

@@ -41,6 +41,7 @@ const RULES: Rules = Rules {
         "Refusal.stopped",
         "Refusal.unknown",
         "Refusal.writer_unknown",
+        "Refusal.wrong_key",
         "View.trim_point",
     ],
     renamed: &[

@@ -758,9 +758,9 @@ impl ChannelState {
         };
         let mut idle = Vec::new();
         for (stream, streamlet) in self.streams.iter_mut() {
-            if spared > 0 && spared_bytes > 0 && streamlet.awaits_producer(now) {
+            if spared > 0 && streamlet.awaits_producer(now) && streamlet.producer_bytes() <= spared_bytes {
                 spared -= 1;
-                spared_bytes = spared_bytes.saturating_sub(streamlet.producer_bytes());
+                spared_bytes -= streamlet.producer_bytes();
             } else if streamlet.may_deactivate(now, grace) {
                 idle.push(*stream);
             }

@@ -13,6 +13,7 @@ use millrace_api::s2s::encode::compress;
 use millrace_server_base::compression_budget::BudgetedCompression;
 use millrace_server_base::rpc::framing::{COMPRESSED, HEAD_LEN, put_head};
 use millrace_server_base::rpc::reply::read_chunks;
+use millrace_server_service::cipher::RequestKey;
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -30,6 +31,15 @@ pub(super) fn take(request: &mut Request) {
 /// What [`take`] found.
 pub(super) fn of(request: &Request) -> Compression {
     request.extensions().get().copied().unwrap_or_default()
+}
+
+/// The compression of the records that a read returns.
+pub(super) fn of_response(request: &Request) -> Compression {
+    if RequestKey::is_in(request.headers()) {
+        Compression::None
+    } else {
+        of(request)
+    }
 }
 
 pub(super) fn declared(compression: Compression, mut response: Response) -> Response {

@@ -84,7 +84,7 @@ async fn begin_read(
 }
 
 async fn read(request: Request) -> Reply {
-    let compression = compression::of(&request);
+    let compression = compression::of_response(&request);
     let (access, basin, stream, request) = begin_read(request).await?;
     let mut memory = access.read_memory(Rendering::Protobuf);
     let batch = access.read(&basin, &stream, request, &mut memory).await?;
@@ -95,7 +95,7 @@ async fn read(request: Request) -> Reply {
 }
 
 async fn read_session(request: Request) -> Reply {
-    let compression = compression::of(&request);
+    let compression = compression::of_response(&request);
     let tag = read_session::history_tag(request.headers())?;
     let (access, basin, stream, request) = begin_read(request).await?;
     let session = access.read_session(&basin, &stream, request).await?;

@@ -11,6 +11,7 @@ use millrace_api::s2s::Compression;
 use millrace_api::scan::ScanError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
+use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::types::RecordBatch;
 
@@ -178,6 +179,9 @@ pub(super) fn json_capacity(batch: &RecordBatch) -> usize {
 }
 
 fn accepted_compression(headers: &HeaderMap) -> Compression {
+    if RequestKey::is_in(headers) {
+        return Compression::None;
+    }
     let values = headers.get_all(header::ACCEPT_ENCODING).into_iter();
     let offers: Vec<_> = values.filter_map(|value| value.to_str().ok()).collect();
     Compression::from_accept_encoding(&offers.join(","))

@@ -2,7 +2,8 @@
 //!
 //! Sessions bypass it. They compress their own frames and must not wait for a compressor, which also takes about as
 //! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed. The Durable Streams
-//! protocol, whose responses have no size limit, compresses its own.
+//! protocol, whose responses have no size limit, compresses its own. Replies to a request with an encryption key are
+//! never compressed.
 //!
 //! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 
@@ -23,6 +24,7 @@ use millrace_api::s2s::Compression as Coding;
 use millrace_api::s2s::encode::compress;
 use millrace_server_base::compression_budget::{BudgetedCompression, CompressionBudget};
 use millrace_server_base::memory::Held;
+use millrace_server_service::cipher::RequestKey;
 use tower::{Layer, Service};
 use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, NotForContentType, Predicate, SizeAbove};
@@ -125,6 +127,7 @@ where
     fn call(&mut self, request: Request) -> Self::Future {
         if media::content_type(request.headers()) == ContentType::S2s
             || durable::is_route(request.uri().path())
+            || RequestKey::is_in(request.headers())
         {
             return Either::Left(self.0.call(request));
         }

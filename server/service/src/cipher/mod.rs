@@ -20,6 +20,7 @@ use http::{HeaderMap, HeaderName};
 use millrace_api::config::Cipher;
 use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::id::StreamId;
+use millrace_metadata::query::StreamRecord;
 use zeroize::Zeroizing;
 
 pub use self::stream_key::StreamKey;
@@ -31,7 +32,7 @@ const HEADER: HeaderName = HeaderName::from_static("s2-encryption-key");
 const TEXT_LEN_MAX: usize = 44;
 const KEY_LEN: usize = 32;
 
-/// The key that a request carries, if it does. Only encrypted streams look at what it is.
+/// The key that a request carries, if it does. Reads of plain streams ignore it.
 #[derive(Clone, Default)]
 pub struct RequestKey(Option<Arc<Zeroizing<String>>>);
 
@@ -62,6 +63,36 @@ impl RequestKey {
         }
     }
 
+    /// Whether a request has a key. Its response must not be compressed, because the compressed length would tell an
+    /// observer about the plaintext.
+    pub fn is_in(headers: &HeaderMap) -> bool {
+        headers.contains_key(HEADER)
+    }
+
+    /// Like [`check`](Self::check), and also refuses any key if the records would be stored as plaintext.
+    pub fn check_for_append(&self, cipher: Option<Cipher>) -> Result<(), ServiceError> {
+        if cipher.is_none() && self.0.is_some() {
+            return Err(bad_key(format!(
+                "the stream has no cipher, so its records would be stored as plaintext: give the basin a cipher \
+                 before the stream is created, or omit {HEADER}"
+            )));
+        }
+        self.check(cipher)
+    }
+
+    /// The key for appending records to a stream; `None` if it is not encrypted.
+    pub fn for_append(&self, stream: &StreamRecord) -> Result<Option<StreamKey>, ServiceError> {
+        let Some(cipher) = stream.cipher else {
+            return self.check_for_append(None).map(|()| None);
+        };
+        let derive = if stream.checks_key {
+            StreamKey::derive_with_check
+        } else {
+            StreamKey::derive
+        };
+        Ok(Some(derive(&*self.decode(cipher)?, cipher, stream.id)))
+    }
+
     /// Refuses a key that is of no use on a stream with this cipher.
     pub fn check(&self, cipher: Option<Cipher>) -> Result<(), ServiceError> {
         match cipher {
@@ -70,7 +101,7 @@ impl RequestKey {
         }
     }
 
-    /// The key for one stream; `None` if it is not encrypted.
+    /// The key for reading a stream; `None` if it is not encrypted.
     pub fn for_stream(
         &self,
         stream: StreamId,
@@ -105,7 +136,7 @@ impl RequestKey {
     }
 }
 
-fn bad_key(message: String) -> ServiceError {
+pub(crate) fn bad_key(message: String) -> ServiceError {
     ServiceError::new(ErrorCode::BadHeader, message).with_reason(ErrorReason::EncryptionKey)
 }
 

@@ -8,10 +8,10 @@ use std::fmt;
 use aegis::aegis256::Aegis256;
 use millrace_api::batch::AppendBatch;
 use millrace_api::config::Cipher;
-use millrace_api::encrypted::{TAG_LEN, ToDecrypt, ToEncrypt, associated_data, key_info};
+use millrace_api::encrypted::{KEY_CHECK_LABEL, TAG_LEN, ToDecrypt, ToEncrypt, associated_data, key_info};
 use millrace_api::id::StreamId;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use zeroize::Zeroizing;
 
 use super::KEY_LEN;
@@ -21,6 +21,8 @@ pub struct StreamKey {
     cipher: Cipher,
     stream: StreamId,
     key: Zeroizing<[u8; KEY_LEN]>,
+    /// Set if it is for appends to a stream that checks keys.
+    check: Option<u64>,
 }
 
 impl fmt::Debug for StreamKey {
@@ -31,14 +33,36 @@ impl fmt::Debug for StreamKey {
 
 impl StreamKey {
     pub(super) fn derive(given: &[u8; KEY_LEN], cipher: Cipher, stream: StreamId) -> Self {
-        let mut key = Zeroizing::new([0; KEY_LEN]);
-        let extracted = Salt::new(HKDF_SHA256, &[]).extract(given);
-        let info = [&key_info(cipher, stream)[..]];
-        let derived = extracted.expand(&info, HKDF_SHA256);
-        derived
-            .and_then(|derived| derived.fill(&mut *key))
-            .expect("a digest is as long as the key");
-        Self { cipher, stream, key }
+        Self::expand(&extract(given), cipher, stream)
+    }
+
+    /// The same key, whose batches carry its check value.
+    pub(super) fn derive_with_check(given: &[u8; KEY_LEN], cipher: Cipher, stream: StreamId) -> Self {
+        let extracted = extract(given);
+        let derived = expand(&extracted, &[&key_info(cipher, stream), KEY_CHECK_LABEL]);
+        Self {
+            check: derived.first_chunk().copied().map(u64::from_be_bytes),
+            ..Self::expand(&extracted, cipher, stream)
+        }
+    }
+
+    fn expand(extracted: &Prk, cipher: Cipher, stream: StreamId) -> Self {
+        let key = expand(extracted, &[&key_info(cipher, stream)]);
+        Self {
+            cipher,
+            stream,
+            key,
+            check: None,
+        }
+    }
+
+    /// Adds the check value to a batch that this key has encrypted. Commands are not encrypted, so they need no key.
+    pub fn with_check(&self, batch: AppendBatch) -> AppendBatch {
+        if batch.has_only_commands() {
+            batch
+        } else {
+            batch.with_key_check(self.check)
+        }
     }
 
     pub fn cipher(&self) -> Cipher {
@@ -48,12 +72,12 @@ impl StreamKey {
     /// The batch as the stream stores it. Nonces come from `random`, which has to be safe for that.
     pub fn encrypt(&self, batch: &AppendBatch, mut random: impl FnMut() -> u128) -> AppendBatch {
         let engine = self.engine();
-        batch.encrypted(self.cipher, |record| {
+        self.with_check(batch.encrypted(self.cipher, |record| {
             for part in record.nonce.chunks_mut(size_of::<u128>()) {
                 part.copy_from_slice(&random().to_le_bytes()[..part.len()]);
             }
             engine.encrypt(record);
-        })
+        }))
     }
 
     /// Sets the cipher up, for records that are at hand.
@@ -70,6 +94,19 @@ impl StreamKey {
             key,
         }
     }
+}
+
+fn extract(given: &[u8; KEY_LEN]) -> Prk {
+    Salt::new(HKDF_SHA256, &[]).extract(given)
+}
+
+fn expand(extracted: &Prk, info: &[&[u8]]) -> Zeroizing<[u8; KEY_LEN]> {
+    let mut key = Zeroizing::new([0; KEY_LEN]);
+    let derived = extracted.expand(info, HKDF_SHA256);
+    derived
+        .and_then(|derived| derived.fill(&mut *key))
+        .expect("a digest is as long as the key");
+    key
 }
 
 /// A cipher that is set up. `ring` does not overwrite its own form of a key, so one lives no longer than a batch.
@@ -224,6 +261,19 @@ mod tests {
             let key = StreamKey::derive(&GIVEN, cipher, STREAM);
             let encrypted = key.encrypt(&batch(), || nonce);
             assert_eq!(encrypted.record(0).body, bytes(stored), "{cipher:?}");
+        }
+    }
+
+    /// Computed with Python's `hmac`.
+    #[test]
+    fn a_check_value_never_changes() {
+        for (cipher, check) in [
+            (Cipher::Aegis256, 0xbdf9_61c1_3189_525b),
+            (Cipher::Aes256Gcm, 0xfe0d_f33f_d4b2_e5b4),
+        ] {
+            let key = StreamKey::derive_with_check(&GIVEN, cipher, STREAM);
+            assert_eq!(key.encrypt(&batch(), || 0).key_check(), Some(check));
+            assert_eq!(key.key, StreamKey::derive(&GIVEN, cipher, STREAM).key);
         }
     }
 

@@ -126,10 +126,12 @@ impl Frontend {
         resolved: &Resolved,
         lookup: Lookup<'_>,
     ) -> Result<AppendBatch, ServiceError> {
-        let cipher = resolved.record.cipher.filter(|_| lookup.needs_key);
-        let batch = match lookup.ctx.key.for_stream(resolved.stream, cipher)? {
-            Some(key) => key.encrypt(&batch, || self.env.random_u128()),
-            None => batch,
+        let batch = if lookup.needs_key
+            && let Some(key) = lookup.ctx.key.for_append(&resolved.record)?
+        {
+            key.encrypt(&batch, || self.env.random_u128())
+        } else {
+            batch
         };
         Ok(batch.with_importer(lookup.ctx.import.is_some()))
     }

@@ -93,7 +93,7 @@ impl Frontend {
             .await
     }
 
-    /// Creates the basin, or replaces its configuration as a whole.
+    /// Creates the basin, or replaces its configuration. An omitted cipher or default retention is kept.
     pub async fn ensure_basin(
         &self,
         ctx: &RequestContext,
@@ -110,18 +110,18 @@ impl Frontend {
         name: BasinName,
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
-        let (location, in_this_cluster) = (request.location.clone(), request.in_this_cluster);
+        let location = request.location.clone();
         match self.create_basin(ctx, name.clone(), request).await {
             Err(error) if error.code() == Some(ErrorCode::ResourceAlreadyExists) => {}
             created => return created,
         }
         self.metadata.linearize().await?;
         let item = match self.clusters.account()? {
-            Some(_) if !in_this_cluster => {
+            Some(_) => {
                 let entry = self.accounts.listed_entry(&name).await?;
                 listed_info(&name, &entry).expect("it is not a reservation")
             }
-            _ => basin_info(&self.metadata.basin(&name)?, &self.location),
+            None => basin_info(&self.metadata.basin(&name)?, &self.location),
         };
         if location.is_some_and(|asked| *asked != *item.location) {
             return Err(ServiceError::invalid("the location of a basin cannot be changed"));

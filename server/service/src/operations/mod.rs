@@ -230,6 +230,7 @@ fn refusal_error(refusal: Refusal) -> ServiceError {
         Refusal::FencingTokenMismatch { actual } => return ServiceError::FencingTokenMismatch { actual },
         Refusal::SeqNumMismatch { next } => return ServiceError::SeqNumMismatch { next },
         Refusal::WriterUnknown => return ServiceError::WriterUnknown,
+        Refusal::WrongKey => return crate::cipher::bad_key(message),
         Refusal::Declined(it) if it.reason == Reason::Closed => return ServiceError::StreamClosed,
         Refusal::NotHere { .. }
         | Refusal::Moving { .. }

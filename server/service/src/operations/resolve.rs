@@ -99,7 +99,11 @@ impl<'a> Lookup<'a> {
     }
 
     fn check_key(self, cipher: Option<Cipher>) -> Result<(), ServiceError> {
-        self.ctx.key.check(cipher.filter(|_| self.needs_key))
+        match self.intent {
+            _ if !self.needs_key => Ok(()),
+            Intent::Append => self.ctx.key.check_for_append(cipher),
+            Intent::Read | Intent::Existing => self.ctx.key.check(cipher),
+        }
     }
 
     fn may_create(self, basin: &BasinConfig) -> bool {

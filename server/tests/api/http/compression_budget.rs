@@ -6,14 +6,14 @@ use prost::Message;
 use reqwest::Method;
 
 use crate::cell::Running;
-use crate::http::durable::send;
+use crate::http::durable::{JSON, KEY, send};
 use crate::http::support::{Api, Reply};
 
 const GZIP: (&str, &str) = ("accept-encoding", "gzip");
 const LEN: usize = 30_000;
 
 /// Reads the stream `s` in each way that can compress.
-async fn response_lengths(api: &Api) -> Vec<usize> {
+async fn response_lengths(api: &Api, key: Option<(&str, &str)>) -> Vec<usize> {
     let read = |coding| {
         let request = api.request(Method::GET, "/streams/s/records?seq_num=0&count=1");
         request.header("accept-encoding", coding)
@@ -42,11 +42,14 @@ async fn response_lengths(api: &Api) -> Vec<usize> {
             grpc("Read", coding),
             grpc("ReadSession", coding),
         ] {
+            let request = key
+                .into_iter()
+                .fold(request, |it, (name, key)| it.header(name, key));
             replies.push(Reply::of(request).await);
         }
     }
     for line in ["GET s", "GET long"] {
-        replies.push(send(api, line, &[GZIP], "").await);
+        replies.push(send(api, line, &[&[GZIP], key.as_slice()].concat(), "").await);
     }
     replies.into_iter().map(|it| it.expect(200).body.len()).collect()
 }
@@ -66,14 +69,25 @@ async fn no_protocol_compresses_once_the_nodes_budget_is_used_up() {
     let json = [("content-type", "application/json")];
     send(&api, "PUT long", &json, &values).await.expect(201);
 
-    let lengths = response_lengths(&api).await;
+    let lengths = response_lengths(&api, None).await;
     assert!(lengths.iter().all(|it| *it < LEN / 10), "{lengths:?}");
     assert!(
         node.frontend
             .compression_budget
             .try_take(Compression::Gzip, 1 << 40)
     );
-    let lengths = response_lengths(&api).await;
+    let lengths = response_lengths(&api, None).await;
     assert!(lengths.iter().all(|it| *it >= LEN), "{lengths:?}");
     node.stop().await;
+}
+
+#[tokio::test]
+async fn no_protocol_compresses_an_encrypted_stream() {
+    let api = Api::with_config(serde_json::json!({"stream_cipher": "aegis-256"})).await;
+    let value = format!("\"{}\"", "x".repeat(LEN));
+    for line in ["PUT s", "PUT long"] {
+        send(&api, line, &[JSON, KEY], &value).await.expect(201);
+    }
+    let lengths = response_lengths(&api, Some(KEY)).await;
+    assert!(lengths.iter().all(|it| *it > LEN), "{lengths:?}");
 }

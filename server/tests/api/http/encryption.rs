@@ -1,10 +1,11 @@
-//! Malformed and missing values of `s2-encryption-key`.
+//! Malformed, missing and unexpected values of `s2-encryption-key`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::Method;
 use serde_json::json;
 
+use crate::http::durable::{CLOSE, FORK, JSON, KEY, get, send};
 use crate::http::support::{Api, Reply};
 
 /// Appends and reads with this key, in every form that HTTP has.
@@ -46,9 +47,10 @@ async fn an_encrypted_stream_refuses_what_is_no_key_before_anything_happens() {
 }
 
 #[tokio::test]
-async fn a_plain_stream_takes_any_key_that_a_header_may_hold() {
+async fn a_plain_stream_refuses_appends_with_any_key_and_reads_with_a_malformed_header() {
     let api = Api::new().await;
     let path = api.stream().await;
+    api.append(&path, &["first"]).await;
     let too_long = "A".repeat(45);
     for (key, status) in [
         ("x", 200),
@@ -58,12 +60,44 @@ async fn a_plain_stream_takes_any_key_that_a_header_may_hold() {
         (" ", 400),
         (&too_long, 400),
     ] {
-        for reply in replies(&api, &path, key).await {
+        for (reply, status) in replies(&api, &path, key)
+            .await
+            .into_iter()
+            .zip([400, 400, 400, status, status, status])
+        {
             assert!(status == 200 || reply.json()["code"] == "bad_header", "{reply:?}");
             reply.expect(status);
         }
     }
-    assert_eq!(api.bodies(&format!("{path}?seq_num=0")).await, ["clear"; 6]);
+    assert_eq!(api.bodies(&format!("{path}?seq_num=0")).await, ["first"]);
+}
+
+#[tokio::test]
+async fn durable_streams_refuse_a_key_without_a_cipher_and_a_wrong_key() {
+    let api = Api::new().await;
+    send(&api, "PUT s", &[JSON], "1").await.expect(201);
+    for (line, header, body) in [
+        ("POST s", JSON, "2"),
+        ("PUT new", JSON, "2"),
+        ("PUT new", FORK, ""),
+    ] {
+        send(&api, line, &[header, KEY], body)
+            .await
+            .expect_error(400, "bad_header");
+    }
+    get(&api, "new").await.expect(404);
+    send(&api, "POST s", &[CLOSE, KEY], "").await.expect(204);
+
+    let api = Api::with_config(json!({"stream_cipher": "aegis-256"})).await;
+    send(&api, "PUT s", &[JSON, KEY], "1").await.expect(201);
+    send(&api, "PUT fork", &[FORK, KEY], "").await.expect(201);
+    let wrong = (KEY.0, &*STANDARD.encode([8; 32]));
+    for line in ["POST s", "POST fork"] {
+        send(&api, line, &[JSON, wrong], "2")
+            .await
+            .expect_error(400, "bad_header");
+        send(&api, line, &[JSON, KEY], "2").await.expect(204);
+    }
 }
 
 #[tokio::test]

@@ -23,7 +23,8 @@ const RECORDS: &str = "/streams/s/records";
 struct Importer {
     api: Api,
     id: String,
-    key: String,
+    /// Set if the stream is encrypted.
+    key: Option<String>,
 }
 
 async fn begin(api: &Api, stream: &str, start: u64, cipher: Option<&str>) -> Reply {
@@ -44,7 +45,9 @@ impl Importer {
         Self {
             api: api.clone(),
             id: begun.json()["import"]["id"].as_str().expect("an ID").to_owned(),
-            key: STANDARD.encode([1; 32]),
+            key: begun.json()["cipher"]
+                .is_string()
+                .then(|| STANDARD.encode([1; 32])),
         }
     }
 
@@ -52,8 +55,11 @@ impl Importer {
         let request = self
             .api
             .request(method, &format!("/streams/s/{path}"))
-            .header("millrace-import", &self.id)
-            .header("s2-encryption-key", &self.key);
+            .header("millrace-import", &self.id);
+        let request = self
+            .key
+            .iter()
+            .fold(request, |it, key| it.header("s2-encryption-key", key));
         Reply::of(match body {
             Some(body) => request.json(&body),
             None => request,

@@ -196,3 +196,22 @@ async fn a_queue_is_created_when_the_upgrade_is_finalized_and_is_no_failure_unti
     assert!(watched_prefix(&node).is_some());
     node.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_basin_that_a_toml_file_creates_keeps_its_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let toml = "basins = [{ name = 'json-basin', config = {} }, { name = 'bare-basin' }, { name = 'with-config', config = {} }]";
+    let mut retentions = Vec::new();
+    for text in [r#"{"basins": [{"name": "json-basin"}]}"#, toml, toml] {
+        let file = dir.path().join("other");
+        std::fs::write(&file, text).unwrap();
+        let node = start(dir.path(), "", |it| it.init_file = Some(file)).await;
+        let basins = node.meta.state().list_basins("", "", 10).unwrap().items;
+        retentions.push(Vec::from_iter(
+            basins.iter().map(|it| it.config.default_stream_config.retention),
+        ));
+        node.stop().await;
+    }
+    let infinite = Some(millrace_api::config::RetentionPolicy::Infinite);
+    assert_eq!(retentions[1..], [[infinite, None, infinite]; 2]);
+}

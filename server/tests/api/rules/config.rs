@@ -34,6 +34,14 @@ fn basin(on_append: bool, on_read: bool, defaults: Value) -> Value {
     config
 }
 
+/// The configuration of a basin that the caller has created with `config`. Only Millrace's SDK keeps records by default.
+fn as_created(api: &Caller, mut config: Value) -> Value {
+    if api.transport == Transport::Client && config["default_stream_config"]["retention_policy"].is_null() {
+        config["default_stream_config"]["retention_policy"] = json!({"infinite": {}});
+    }
+    config
+}
+
 /// Also reads through HTTP, so that a mistake in both directions of one transport does not cancel out.
 async fn assert_config(api: &Caller, get: Call, expected: &Value) {
     assert_eq!(&api.ok(get.clone()).await, expected);
@@ -43,6 +51,7 @@ async fn assert_config(api: &Caller, get: Call, expected: &Value) {
 #[tokio::test]
 async fn every_config_round_trips() {
     through(CONTROL, async |api| {
+        let api = api.over(Json).new_basin(json!({})).await.over(api.transport);
         let timestamping = |mode: &str, uncapped: bool| json!({"mode": mode, "uncapped": uncapped});
         for config in [
             json!({"timestamping": timestamping("client-prefer", true), "storage_class": "standard"}),
@@ -59,29 +68,30 @@ async fn every_config_round_trips() {
             assert_config(&changed, GetStream, &expected).await;
 
             let config = basin(true, true, config);
-            assert_config(&api.new_basin(config.clone()).await, GetBasin, &config).await;
+            let expected = as_created(&api, config.clone());
+            assert_config(&api.new_basin(config).await, GetBasin, &expected).await;
         }
     })
     .await;
 }
 
 #[tokio::test]
-async fn ensuring_a_basin_stores_exactly_what_was_asked() {
+async fn ensuring_a_basin_stores_what_was_asked_and_keeps_an_omitted_retention() {
     through(CONTROL, async |api| {
         let api = api.in_basin(&unique("basin"));
         let first = basin(true, false, json!({"storage_class": "standard"}));
         let system = basin(false, false, resolved(json!({})));
-        for (config, outcome) in [
-            (first.clone(), "created"),
-            (first, "noop"),
-            (
-                basin(false, false, json!({"retention_policy": {"age": 9}})),
-                "updated",
-            ),
-            (basin(false, false, Value::Null), "updated"),
-            (system.clone(), "updated"),
-            (system, "noop"),
-            (basin(false, false, Value::Null), "updated"),
+        let (empty, with_age) = (basin(false, false, Value::Null), |age: u64| {
+            basin(false, false, json!({"retention_policy": {"age": age}}))
+        });
+        for (config, outcome, expected) in [
+            (first.clone(), "created", as_created(&api, first.clone())),
+            (first.clone(), "noop", as_created(&api, first)),
+            (with_age(9), "updated", with_age(9)),
+            (empty.clone(), "noop", with_age(9)),
+            (system.clone(), "updated", system.clone()),
+            (system.clone(), "noop", system),
+            (empty, "updated", with_age(604_800)),
         ] {
             let ensured = api.ok(EnsureBasin(config.clone())).await;
             assert_eq!(
@@ -89,7 +99,7 @@ async fn ensuring_a_basin_stores_exactly_what_was_asked() {
                 [&api.basin, outcome],
                 "{config}"
             );
-            assert_config(&api, GetBasin, &config).await;
+            assert_config(&api, GetBasin, &expected).await;
         }
     })
     .await;
@@ -99,7 +109,11 @@ async fn ensuring_a_basin_stores_exactly_what_was_asked() {
 async fn ensuring_a_stream_compares_the_effective_config() {
     through(CONTROL, async |api| {
         let min_age = |secs: u64| json!({"delete_on_empty": {"min_age_secs": secs}});
-        let api = api.new_basin(basin(false, false, min_age(900))).await;
+        let api = api
+            .over(Json)
+            .new_basin(basin(false, false, min_age(900)))
+            .await
+            .over(api.transport);
         for (config, outcome, effective) in [
             (json!({}), "created", 900),
             (json!({}), "noop", 900),
@@ -304,4 +318,14 @@ async fn an_empty_stream_waits_its_whole_time_once_delete_on_empty_is_switched_o
         }
     };
     Caller::at(node.addr).through(CONTROL, rule).await;
+}
+
+#[tokio::test]
+async fn the_sdk_does_not_change_the_retention_of_an_existing_basin() {
+    through(&[Json], async |api| {
+        let config = basin(true, false, Value::Null);
+        api.over(Transport::Client).ok(EnsureBasin(config.clone())).await;
+        assert_config(&api, GetBasin, &config).await;
+    })
+    .await;
 }

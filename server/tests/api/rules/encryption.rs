@@ -5,7 +5,7 @@ use serde_json::json;
 use super::append::with_headers;
 use super::deletion::slow_to_delete;
 use super::*;
-use crate::http::support::texts;
+use crate::http::support::{input, texts};
 use crate::transport::Call::*;
 use crate::transport::*;
 
@@ -21,7 +21,7 @@ async fn encrypted(api: &Caller, cipher: &str) -> [Caller; 3] {
 }
 
 #[tokio::test]
-async fn only_the_key_that_appended_a_record_reads_it() {
+async fn only_the_first_key_appends_and_reads() {
     through(ALL, async |api| {
         for cipher in CIPHERS {
             let [_, right, wrong] = encrypted(&api, cipher).await;
@@ -33,18 +33,20 @@ async fn only_the_key_that_appended_a_record_reads_it() {
             assert_eq!(texts(&read), ["first", ""]);
             wrong.read("seq_num=0").await.refused("decryption_failed");
 
-            // Every record stands alone, and what is beyond a limit is not decrypted.
-            wrong.write(&["third"]).await;
-            right.write(&["fourth"]).await;
+            wrong.append(input(&["other"])).await.refused("bad_header");
+            right.write(&["third"]).await;
             for limit in ["count=2", "bytes=30"] {
                 assert_eq!(right.bodies(&format!("seq_num=0&{limit}")).await, ["first", ""]);
             }
-            assert_eq!(wrong.bodies("seq_num=2&count=1").await, ["third"]);
-            assert_eq!(right.bodies("seq_num=3").await, ["fourth"]);
-            right.read("seq_num=0").await.refused("decryption_failed");
-            let mut follower = right.follow("seq_num=0").await.unwrap();
-            assert_eq!(follower.bodies(2).await, ["first", ""]);
-            follower.failure().await.refused("decryption_failed");
+            assert_eq!(right.bodies("seq_num=0").await, ["first", "", "third"]);
+
+            // Another stream of the basin has its own key.
+            wrong.on("other").write(&["x"]).await;
+            right
+                .on("other")
+                .append(input(&["y"]))
+                .await
+                .refused("bad_header");
         }
     })
     .await;
@@ -107,7 +109,8 @@ async fn commands_stay_clear_and_need_no_key() {
         async |api| {
             let [api, keyed, other] = encrypted(&api, "aes-256-gcm").await;
             api.append(batch([fence("mine")])).await.unwrap();
-            api.append(batch([trim(0)])).await.unwrap();
+            // This does not choose the stream's key.
+            other.append(batch([trim(0)])).await.unwrap();
             assert_eq!(api.tail().await.seq_num, 2);
 
             let mut both = only_if(Some(2), Some("mine"), trim(0));
@@ -116,6 +119,9 @@ async fn commands_stay_clear_and_need_no_key() {
             assert_eq!(keyed.append(both).await, Err(Refusal::SeqNumMismatch(4)));
             assert_eq!(keyed.bodies("seq_num=0").await[0], "mine");
             assert_eq!(other.bodies("seq_num=0&count=3").await[0], "mine");
+            for api in [api, other] {
+                api.append(batch([fence("next")])).await.unwrap();
+            }
         },
     )
     .await;
@@ -179,7 +185,7 @@ async fn a_stream_keeps_the_cipher_of_its_creation() {
                 EnsureBasin(json!({"stream_cipher": "aegis-256"})),
                 json!("aegis-256"),
             ),
-            (EnsureBasin(json!({})), Value::Null),
+            (EnsureBasin(json!({})), json!("aegis-256")),
         ] {
             api.ok(change).await;
             assert_eq!(api.ok(GetBasin).await["stream_cipher"], expected);
@@ -195,14 +201,25 @@ async fn a_stream_keeps_the_cipher_of_its_creation() {
 }
 
 #[tokio::test]
-async fn a_plain_stream_ignores_the_key() {
+async fn a_plain_stream_refuses_records_with_a_key() {
     through(ALL, async |api| {
+        let api = api.new_basin(json!({"create_stream_on_append": true})).await;
+        api.write(&["clear"]).await;
         let keyed = api.with(|it| it.options.key = Some([1; 32]));
-        keyed.write(&["clear"]).await;
+        for keyed in [keyed.clone(), keyed.on("new")] {
+            let message = keyed.append(input(&["secret"])).await.refused("bad_header");
+            assert!(message.contains("has no cipher"), "{message}");
+        }
         assert_eq!(
-            [api.bodies("seq_num=0").await, keyed.bodies("seq_num=0").await],
-            [["clear"]; 2]
+            listed(api.over(Transport::Json).ok(ListStreams(List::default())).await),
+            "s"
         );
+        assert_eq!(keyed.bodies("seq_num=0").await, ["clear"]);
+        keyed
+            .over(Transport::Json)
+            .append(batch([fence("mine")]))
+            .await
+            .unwrap();
     })
     .await;
 }

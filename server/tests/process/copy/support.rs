@@ -21,15 +21,20 @@ pub struct Api {
 }
 
 impl Api {
-    /// `path` follows `/v1/`. Records are in base64, and encrypted streams have [`KEY`].
+    /// `path` follows `/v1/`. Records are in base64, and the streams `secret` and `missing` have [`KEY`].
     pub fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
         let request = self
             .client
             .request(method, format!("{}/v1/{path}", self.server.url()));
-        request
-            .header("s2-basin", BASIN)
-            .header("s2-format", "base64")
-            .header("s2-encryption-key", KEY)
+        let request = request.header("s2-basin", BASIN).header("s2-format", "base64");
+        if ["streams/secret/", "streams/missing/"]
+            .iter()
+            .any(|it| path.starts_with(it))
+        {
+            request.header("s2-encryption-key", KEY)
+        } else {
+            request
+        }
     }
 
     /// Sends no body if it is null.

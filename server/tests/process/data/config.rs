@@ -205,7 +205,11 @@ async fn a_suggested_command_reaches_the_same_server() {
 async fn commands_say_which_retention_and_time_they_chose() {
     let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
     for (args, said) in [
+        ("create other-basin", "retention: infinite"),
+        ("create other-basin/s", "retention: infinite"),
+        ("update $B --retention default", "retention: 7d"),
         ("show $B", "7d (infinite for"),
+        ("create $B/plain", "retention: 7d"),
         (
             "create $B/typed --content-type text/plain --json",
             "retention: infinite",
@@ -232,4 +236,32 @@ async fn commands_say_which_retention_and_time_they_chose() {
         let ran = shell.run(&format!("$M {args}")).await.assert_ok();
         assert!(ran.says(said), "{ran:?}");
     }
+}
+
+#[tokio::test]
+async fn a_copy_keeps_the_cipher_and_the_longer_retention_of_an_existing_basin() {
+    let (source, target) = (Shell::start(&[]).await, Shell::start(&[]).await);
+    let (source, target) = (&source.0, &target.0);
+    source
+        .ok("$M update $B --retention 1h; echo a | $M append $S")
+        .await;
+    target.ok("$M update $B --cipher aegis-256").await;
+    let copy = format!("$M copy {} {} --finish", source.url, target.url);
+    let ran = target.run(&copy).await.assert_ok();
+    assert!(
+        ran.says("it is now infinite") && ran.says("keeps its cipher"),
+        "{ran:?}"
+    );
+    let shown = target.run("$M show $B").await;
+    shown.assert_prints("aegis-256").assert_prints("infinite");
+}
+
+#[tokio::test]
+async fn a_basin_with_streams_outside_the_tokens_scope_is_not_deleted() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    shell.ok("echo a | $M append $B/bob").await;
+    let issue = "$M token issue t --streams alice/ --ops list-streams,delete-basin --data-dir node-data";
+    let delete = format!("$M delete $B --token $({issue})");
+    shell.refuses(&[(&delete, 4, "--recursive")]).await;
+    assert_eq!(shell.ok("$M read $B/bob").await, "a\n");
 }

@@ -53,6 +53,8 @@ pub struct StaleProducers {
     pub tail: SeqNum,
     /// The highest that is known of the appends that the stream keeps.
     pub stream_seq: Option<Vec<u8>>,
+    /// The check value of the key of those appends.
+    pub key_check: Option<u64>,
 }
 
 /// Records between a stream's manifests and its new beginning. They are below the trim point, so a segment without an

@@ -261,7 +261,7 @@ impl Plan {
             };
             self.keep_from(&late, tail);
         }
-        let mut stream_seq = None;
+        let (mut stream_seq, mut key_check) = (None, None);
         for (at, batch) in (first_batch..).zip(found.batches) {
             // A run may hold the same records.
             let is_kept = !batch.may_be_late && !batch.is_in_doubt && batch.header.end_seq() <= tail;
@@ -271,6 +271,7 @@ impl Plan {
                 .filter(|_| is_kept || is_chosen.contains(&at))
             {
                 stream_seq = stream_seq.max(stamp.stream_seq.clone());
+                key_check = key_check.or(stamp.key_check);
             }
             // An earlier release may have flushed its records without its commands.
             if is_chosen.contains(&at) || batch.header.end_seq() <= record.tail.seq_num {
@@ -294,6 +295,7 @@ impl Plan {
                 stream: record.id,
                 tail,
                 stream_seq,
+                key_check,
             });
         }
         if may_have_changed || is_uncertain {

@@ -1,6 +1,7 @@
 //! Closing, producers, TTLs and forks.
 
 use millrace_api::durable::Expiry;
+use millrace_metadata::query::Producers;
 use millrace_server_stores::fixture::{forgotten, produced};
 use millrace_wal::FrameKind;
 
@@ -8,8 +9,13 @@ use super::*;
 
 /// The frame, followed by its stamp.
 fn stamped(frame: Frame, stream_seq: &str) -> Vec<Frame> {
+    let change = produced(frame.header.end_seq(), stream_seq);
+    with_stamp(frame, &change)
+}
+
+fn with_stamp(frame: Frame, change: &Producers) -> Vec<Frame> {
     let end = frame.header.end_seq();
-    let stamp = changed(&frame, &produced(end, stream_seq).encode(), |it| {
+    let stamp = changed(&frame, &change.encode(), |it| {
         (it.kind, it.flags) = (FrameKind::Stamp, FrameFlags::NONE);
         (it.first_seq, it.record_count, it.metered_bytes) = (end, 0, 0);
     });
@@ -77,4 +83,17 @@ async fn ttls_restart_and_a_dormant_stream_forgets_only_if_records_may_be_lost()
         });
         assert_eq!(has_new_tag, [!is_complete, true, true]);
     }
+}
+
+#[tokio::test]
+async fn the_check_value_of_a_key_is_recovered_from_its_chunk() {
+    let fixture = Fixture::new().await;
+    fixture.finalize().await;
+    let scene = Scene::after(fixture).await;
+    scene
+        .chunk(at(1, 0), with_stamp(batch(0, 1), &Producers::of_key_check(7)))
+        .await;
+    assert!(scene.recover().await.is_empty());
+    let producers = scene.survivor.draft.reader().producers(STREAM).unwrap();
+    assert_eq!(producers.unwrap().key_check, Some(7));
 }

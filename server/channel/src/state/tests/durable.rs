@@ -172,7 +172,7 @@ fn a_closed_stream_lets_no_reader_wait_and_takes_only_trims() {
 }
 
 #[test]
-fn producers_beyond_the_budget_make_a_stream_dormant_unless_one_waits() {
+fn producers_beyond_the_budget_make_a_stream_dormant_unless_one_waits_within_the_budget() {
     let mut channel = Channel::new();
     channel.state.limits.flush.producer_bytes = 1024;
     for (keys, is_crowded) in [(0..2, false), (2..30, true)] {
@@ -187,9 +187,29 @@ fn producers_beyond_the_budget_make_a_stream_dormant_unless_one_waits() {
     channel.state.flushed(plan.seq, 77);
     assert_eq!(channel.state.idle_streams(channel.now).len(), 1);
     assert_eq!(channel.outcome(by(99, 0, 1)), Err(Reason::Gap(0)));
-    assert_eq!(channel.state.idle_streams(channel.now), []);
+    assert_eq!(
+        channel.state.idle_streams(channel.now).len(),
+        1,
+        "its table is too large"
+    );
+    // Streams without producers crowd the channel.
+    for stream in [100, 101].map(StreamId) {
+        let start = StreamletStart {
+            producers: None,
+            ..channel.state.streams[&STREAM].standing()
+        };
+        channel.state.open(stream, start, Writers::default(), channel.now);
+    }
+    (
+        channel.state.limits.flush.producer_bytes,
+        channel.state.limits.flush.active_streams,
+    ) = (1 << 20, 2);
+    assert!(!channel.state.idle_streams(channel.now).contains(&STREAM));
     channel.state.limits.flush.active_streams = 1;
-    assert_eq!(channel.state.idle_streams(channel.now).len(), 1, "too many wait");
+    assert!(
+        channel.state.idle_streams(channel.now).contains(&STREAM),
+        "too many wait"
+    );
 }
 
 #[test]
@@ -206,4 +226,39 @@ fn streams_with_waiting_producers_keep_only_half_of_the_producer_budget() {
     }
     let idle = channel.state.idle_streams(channel.now);
     assert_eq!(idle.into_iter().filter(|stream| *stream != STREAM).count(), 7);
+}
+
+#[test]
+fn the_first_key_is_stamped_once_and_another_is_refused_when_that_is_durable() {
+    let mut channel = Channel::new();
+    let with_key = |channel: &mut Channel, key_check, match_seq_num| {
+        let input = proto::AppendInput {
+            match_seq_num,
+            ..one("x")
+        };
+        let batch = AppendBatch::from_proto(input)
+            .unwrap()
+            .with_key_check(Some(key_check));
+        channel.append_batch(batch, Source::Unary)
+    };
+    let refused = with_key(&mut channel, 2, Some(9));
+    assert!(matches!(refusal(refused), Refusal::SeqNumMismatch { .. }));
+    let [first, mut wrong, second] = [1, 2, 1].map(|key| with_key(&mut channel, key, None));
+    assert_eq!(channel.state.next_chunk(channel.now).unwrap().frame_count(), 3);
+    assert!(waits(&mut wrong));
+    channel.durable(ChunkSeq(0));
+    assert_eq!(refusal(wrong), Refusal::WrongKey);
+    assert_eq!([first, second].map(|it| ack(it).end.seq_num), [1, 2]);
+
+    // A takeover reads only the last stamp without a producer.
+    let conditions = Conditions {
+        stream_seq: Some("a".into()),
+        ..Conditions::default()
+    };
+    let batch = parse_body(&"x".into(), &ContentType::default(), false, conditions)
+        .unwrap()
+        .unwrap();
+    let streamlet = channel.state.streams.get_mut(&STREAM).unwrap();
+    let commanded = streamlet.sequenced(&batch, StreamPosition::new(3, 0), ChunkSeq(1));
+    assert_eq!(commanded.unwrap().stamp.unwrap().key_check, Some(1));
 }

@@ -41,7 +41,8 @@ struct Entry {
 }
 
 enum Kind {
-    Basin(Option<Named<BasinConfig>>),
+    /// The declared configuration, and the one for creating the basin.
+    Basin(Option<Named<BasinConfig>>, Named<BasinConfig>),
     Stream(StreamName, Named<StreamConfig>, Option<Watch>),
 }
 
@@ -73,7 +74,11 @@ impl Pending {
         for basin in declaration.basins {
             let streams = basin.streams.into_iter();
             let streams = streams.map(|(name, config, watch)| Kind::Stream(name, config, watch));
-            let kinds = std::iter::once(Kind::Basin(basin.config)).chain(streams);
+            let mut initial = basin.config.clone().unwrap_or_default();
+            if declaration.keeps_records {
+                initial.config = initial.config.keeping_records();
+            }
+            let kinds = std::iter::once(Kind::Basin(basin.config, initial)).chain(streams);
             entries.extend(kinds.map(|kind| Entry {
                 basin: basin.name.clone(),
                 kind,
@@ -103,7 +108,7 @@ impl Pending {
         for at in (0..self.entries.len()).rev() {
             let name = self.entries[at].basin.clone();
             let (config, streams) = match &self.entries[at].kind {
-                Kind::Basin(config) => (config.clone(), Vec::new()),
+                Kind::Basin(config, _) => (config.clone(), Vec::new()),
                 Kind::Stream(name, config, watch) => {
                     (None, vec![(name.clone(), config.clone(), watch.clone())])
                 }
@@ -114,10 +119,11 @@ impl Pending {
                     config,
                     streams,
                 }],
+                keeps_records: false,
             };
             alone.drop_contested(&self.settings, &self.meta)?;
             let left = alone.basins.remove(0);
-            if let Kind::Basin(config) = &mut self.entries[at].kind {
+            if let Kind::Basin(config, _) = &mut self.entries[at].kind {
                 *config = left.config;
             } else if left.streams.is_empty() {
                 self.entries.remove(at);
@@ -135,7 +141,7 @@ impl Pending {
         let (mut waiting, mut skipped) = (BTreeSet::new(), BTreeSet::new());
         let mut entries = std::mem::take(&mut self.entries).into_iter();
         for mut entry in entries.by_ref() {
-            let is_basin = matches!(entry.kind, Kind::Basin(_));
+            let is_basin = matches!(entry.kind, Kind::Basin(..));
             let needs_home = is_basin && is_missing_from_account(frontend, &entry.basin);
             if skipped.contains(&entry.basin) {
                 continue;
@@ -231,7 +237,9 @@ impl Entry {
         let deadline = Instant::now() + limit;
         loop {
             let done = match &self.kind {
-                Kind::Basin(config) => ensure_basin(frontend, &self.basin, config.clone()).await,
+                Kind::Basin(config, initial) => {
+                    ensure_basin(frontend, &self.basin, config.clone(), initial.clone()).await
+                }
                 Kind::Stream(name, config, watch) => {
                     ensure_stream(frontend, &self.basin, name, config.clone(), watch.clone()).await
                 }
@@ -245,7 +253,7 @@ impl Entry {
 
     fn report(&mut self, error: &ServiceError, round: &Round) {
         let entry = match &self.kind {
-            Kind::Basin(_) => self.basin.to_string(),
+            Kind::Basin(..) => self.basin.to_string(),
             Kind::Stream(name, ..) => format!("{}/{name}", self.basin),
         };
         round.fail(1, format_args!("{entry}: {error}"));
@@ -274,6 +282,7 @@ async fn ensure_basin(
     frontend: &Frontend,
     basin: &BasinName,
     config: Option<Named<BasinConfig>>,
+    initial: Named<BasinConfig>,
 ) -> Result<Option<ProvisionOutcome>, ServiceError> {
     if frontend.audit().is_in(basin) {
         tracing::warn!(
@@ -282,28 +291,29 @@ async fn ensure_basin(
         );
         return Ok(None);
     }
-    let (ctx, has_config) = (RequestContext::internal(), config.is_some());
-    let request = CreateBasin {
-        config: config.unwrap_or_default(),
+    let ctx = RequestContext::internal();
+    let request = |config| CreateBasin {
+        config,
         in_this_cluster: true,
         ..CreateBasin::default()
     };
-    if is_missing_from_account(frontend, basin) {
-        match frontend.create_basin(ctx, basin.clone(), request.clone()).await {
-            Err(error) if error.code() == Some(ErrorCode::ResourceAlreadyExists) => {}
-            created => return created.map(|it| Some(it.outcome)),
-        }
-        if is_missing_from_account(frontend, basin) {
-            tracing::warn!(%basin, "skipping this basin of the init file, because another location has it");
-            return Ok(None);
-        }
+    match frontend.create_basin(ctx, basin.clone(), request(initial)).await {
+        Err(error) if error.code() == Some(ErrorCode::ResourceAlreadyExists) => {}
+        created => return created.map(|it| Some(it.outcome)),
     }
-    let done = if has_config {
-        frontend.ensure_basin(ctx, basin.clone(), request).await
-    } else {
-        frontend.ensure_basin_exists(ctx, basin.clone(), request).await
-    };
-    done.map(|it| Some(it.outcome))
+    if is_missing_from_account(frontend, basin) {
+        tracing::warn!(%basin, "skipping this basin of the init file, because another location has it");
+        return Ok(None);
+    }
+    match config {
+        Some(config) => Ok(Some(
+            frontend
+                .ensure_basin(ctx, basin.clone(), request(config))
+                .await?
+                .outcome,
+        )),
+        None => Ok(Some(ProvisionOutcome::Noop)),
+    }
 }
 
 /// `None` if the stream is skipped.

@@ -22,6 +22,8 @@ use crate::config::{ConfigError, parse_toml};
 #[derive(Debug, PartialEq)]
 pub struct Declaration {
     basins: Vec<Basin>,
+    /// Whether new basins keep their records by default. JSON is the format of `s2 apply`, and has S2's seven days.
+    keeps_records: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -61,7 +63,8 @@ impl Declaration {
         let named = path
             .extension()
             .is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-        let spec: Spec = if named || text.trim_start().starts_with('{') {
+        let is_json = named || text.trim_start().starts_with('{');
+        let spec: Spec = if is_json {
             serde_json::from_str(&text).map_err(|cause| InitError::Json {
                 path: path.to_owned(),
                 cause,
@@ -69,7 +72,11 @@ impl Declaration {
         } else {
             parse_toml(path, &text).map_err(InitError::Config)?
         };
-        Ok((spec.check()?, text))
+        let declaration = Self {
+            basins: spec.check()?,
+            keeps_records: !is_json,
+        };
+        Ok((declaration, text))
     }
 }
 
@@ -131,7 +138,9 @@ mod tests {
                 JSON.replacen('{', r#"{"owner": {"team": ["a", 1.5]}, "#, 1),
             ),
         ] {
-            assert_eq!(read(name, &content).as_ref(), Ok(&declared), "{name} {content}");
+            let found = read(name, &content).unwrap();
+            assert_eq!(found.basins, declared.basins, "{name} {content}");
+            assert_eq!(found.keeps_records, name == "init.toml");
         }
     }
 

@@ -13,7 +13,7 @@ use millrace_metadata::record::watch::Watch;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{Basin, Declaration, InitError};
+use super::{Basin, InitError};
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Spec {
@@ -81,7 +81,7 @@ enum TimestampingModeName {
 }
 
 impl Spec {
-    pub(super) fn check(self) -> Result<Declaration, InitError> {
+    pub(super) fn check(self) -> Result<Vec<Basin>, InitError> {
         let others: Vec<_> = self.others.into_keys().collect();
         let foreign = others.iter().filter(|key| !key.starts_with('$'));
         let foreign = foreign.map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -95,9 +95,7 @@ impl Spec {
             );
         }
         let basins = self.basins.unwrap_or_default().into_iter();
-        Ok(Declaration {
-            basins: basins.map(BasinSpec::check).collect::<Result<_, _>>()?,
-        })
+        basins.map(BasinSpec::check).collect()
     }
 }
 

@@ -6,6 +6,7 @@ use axum::body::{Body, HttpBody};
 use axum::http::{StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use millrace_api::config::BasinConfig;
 use millrace_api::durable::{
     BODY_BYTES_MAX, Conditions, ContentType, InvalidBody, Producer, Reason, parse_body,
 };
@@ -118,6 +119,7 @@ async fn create_with_basin(request: &StreamRequest, put: Put) -> Result<(StreamS
             .create_basin(
                 basin.clone(),
                 CreateBasin {
+                    config: BasinConfig::default().keeping_records().into(),
                     location,
                     ..CreateBasin::default()
                 },

@@ -256,7 +256,7 @@ impl Creation<'_> {
             .basin(self.lookup.basin)?
             .config
             .stream_cipher;
-        self.lookup.ctx.key.check(inherited.or(of_basin))
+        self.lookup.ctx.key.check_for_append(inherited.or(of_basin))
     }
 
     /// The command for an empty stream.

@@ -126,7 +126,7 @@ impl Frontend {
             is_json: resolved.record.is_json(),
             renewal: self.renewal(basin, &resolved.record),
             shared: Arc::new(Shared {
-                key: ctx.key.for_stream(resolved.stream, resolved.record.cipher)?,
+                key: ctx.key.for_append(&resolved.record)?,
                 frontend: self.clone(),
                 ctx: ctx.without_key(),
                 basin: basin.clone(),
@@ -526,11 +526,11 @@ impl Shared {
     }
 
     fn batch_of(&self, input: &Input) -> AppendBatch {
-        let form = match self.key {
-            Some(_) => Form::Encrypted,
-            None => Form::Clear,
+        let decode = |form| AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
+        let batch = match &self.key {
+            Some(key) => key.with_check(decode(Form::Encrypted)),
+            None => decode(Form::Clear),
         };
-        let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
         batch.with_importer(self.ctx.import.is_some())
     }
 
