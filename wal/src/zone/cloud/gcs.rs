@@ -73,7 +73,10 @@ fn lists_in_order(known: &[(Key, String)]) -> bool {
 }
 
 fn client(bucket: &str, known: &[(Key, String)], purpose: Purpose) -> GoogleCloudStorageBuilder {
-    let builder = GoogleCloudStorageBuilder::new().with_client_options(purpose.client());
+    let builder = GoogleCloudStorageBuilder::new()
+        .with_client_options(purpose.client())
+        // Otherwise every delete is a batch of the JSON API, which proxies and emulators may lack.
+        .with_disable_bulk_delete(true);
     let builder = known
         .iter()
         .fold(builder, |builder, (key, value)| builder.with_config(*key, value))
