@@ -20,6 +20,10 @@ impl Wals {
         metrics.counters("wal_chunks_durable", help, |wals| {
             by_class(wals, |wal| wal.chunks_durable_total.load(Relaxed))
         });
+        let help = "Acknowledged WAL chunks that takeovers dropped because the store had lost them or an earlier chunk";
+        metrics.counters("wal_chunks_lost", help, |wals| {
+            by_class(wals, |wal| wal.lost_total.load(Relaxed))
+        });
         let help = "Latency of completed writes to the WAL store";
         metrics.latencies("wal_put", help, |wals| {
             by_zone(wals, |zone| zone.create.snapshot())

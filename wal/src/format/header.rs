@@ -15,6 +15,9 @@
 //! | 64 | 8 | length of the whole object |
 //! | 72 | 4 | CRC32C of everything behind the header |
 //! | 76 | 4 | CRC32C of bytes 0 to 76 |
+//!
+//! Readers only compare nonces. So a writer uses the first six bytes of a chunk's nonce for evidence that earlier chunks
+//! were durable: the tag `DURA`, then how many slots before this one the durable prefix of the epoch ended.
 
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, Nonce};
 
@@ -29,6 +32,8 @@ pub const FORMAT_VERSION: u16 = 1;
 pub(super) const HEADER_COPY_LEN: usize = 72;
 const MAGIC: [u8; 8] = *b"MRWCHUNK";
 const HEADER_CRC_AT: usize = 76;
+/// Begins a nonce that names the durable prefix. One random nonce in 2^32 begins the same way.
+const DURABLE_TAG: [u8; 4] = *b"DURA";
 
 /// The kind of a WAL object. The stored numbers (1, 2, 3) are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -56,6 +61,27 @@ pub struct ChunkMeta {
     pub id: ChunkId,
     pub kind: ChunkKind,
     pub nonce: Nonce,
+}
+
+impl ChunkMeta {
+    /// Records that every slot of the epoch below `end` is durable, unless that is too far back to be encoded.
+    #[must_use]
+    pub fn with_durable_end(mut self, end: ChunkSeq) -> Self {
+        if let Ok(distance) = u16::try_from(self.id.slot.0 - end.0) {
+            let mut nonce = self.nonce.to_bytes();
+            put(&mut nonce, 0, DURABLE_TAG);
+            put(&mut nonce, DURABLE_TAG.len(), distance.to_le_bytes());
+            self.nonce = Nonce::from_bytes(nonce);
+        }
+        self
+    }
+
+    /// Every slot of the epoch below this one was durable when the chunk was written. `None` if the chunk does not say.
+    pub fn durable_end(&self) -> Option<ChunkSeq> {
+        let nonce = self.nonce.to_bytes();
+        let distance = u16_at(nonce.strip_prefix(&DURABLE_TAG)?, 0);
+        self.id.slot.0.checked_sub(distance.into()).map(ChunkSeq)
+    }
 }
 
 /// A decoded header. Two objects with equal headers have equal bytes, as far as a CRC can tell.

@@ -91,6 +91,8 @@ pub struct WalMetrics {
     pub bytes_durable_total: AtomicU64,
     pub fenced_total: AtomicU64,
     pub adopted_total: AtomicU64,
+    /// Durable chunks that takeovers have dropped, because they or an earlier chunk were missing.
+    pub lost_total: AtomicU64,
 }
 
 impl WalMetrics {
@@ -102,6 +104,7 @@ impl WalMetrics {
             bytes_durable_total: AtomicU64::new(0),
             fenced_total: AtomicU64::new(0),
             adopted_total: AtomicU64::new(0),
+            lost_total: AtomicU64::new(0),
         }
     }
 }

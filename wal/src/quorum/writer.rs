@@ -210,11 +210,9 @@ impl EpochWriter {
         );
         let closed = self.is_closed();
         let id = ChunkId::new(self.shared.channel, self.shared.epoch, self.next);
-        let chunk = Arc::new(builder.finish(ChunkMeta {
-            id,
-            kind,
-            nonce: self.nonce,
-        }));
+        let nonce = self.nonce;
+        let meta = ChunkMeta { id, kind, nonce }.with_durable_end(self.durable_end());
+        let chunk = Arc::new(builder.finish(meta));
         self.next.0 += 1;
         if !closed {
             self.shared.locked(|progress| progress.inflight += 1);

@@ -24,6 +24,7 @@
 mod adopt;
 mod history;
 mod judge;
+mod loss;
 mod replay;
 mod run;
 mod walk;

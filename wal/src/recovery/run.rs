@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 
 use super::judge::{Judge, JudgeError};
 use super::walk::Walked;
-use super::{ChannelHistory, SealedEpoch, UnsealedEpoch};
+use super::{ChannelHistory, SealedEpoch, UnsealedEpoch, loss};
 use crate::format::{ChunkId, Footer};
 use crate::quorum::{FencedBy, SealError, TooFewZones, Wal};
 
@@ -156,7 +156,11 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
     /// recorded.
     async fn decide(&mut self, unsealed: &UnsealedEpoch) -> Result<(), RecoveryError> {
         let epoch = unsealed.epoch;
-        let Walked { start, mut slots } = self.walk(unsealed).await?;
+        let Walked {
+            start,
+            mut slots,
+            behind,
+        } = self.walk(unsealed).await?;
         if start + slots.len() as u64 == unsealed.adopted.unwrap_or(0) {
             tracing::warn!(
                 channel = %self.history.channel,
@@ -165,6 +169,7 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
                  before serving, or the store has lost chunks"
             );
         }
+        let end = self.id(epoch, start + slots.len() as u64);
         let kept = slots
             .iter()
             .position(|slot| !slot.at_quorum)
@@ -186,6 +191,10 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
         let adopted = self.adopt(epoch, start + kept as u64, rest).await?;
         self.commit(epoch, start + kept as u64, adopted.len() as u64)
             .await?;
+        // Not before the verdict: to an owner that was replaced, the chunks that its successor has flushed look lost.
+        if !behind.is_empty() {
+            tokio::spawn(loss::report(self.wal.clone(), end, behind));
+        }
         for (slot, found) in (start..).zip(&slots) {
             self.visit(self.id(epoch, slot), &found.index);
         }

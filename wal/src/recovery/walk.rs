@@ -1,5 +1,6 @@
 //! Finds the end of an epoch that nobody closed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -15,6 +16,8 @@ use crate::quorum::{Depth, EpochZones, FoundChunk, SealError, SlotContent, SlotS
 
 /// Keys asked for in one listing.
 const LIST_PAGE: usize = if cfg!(test) { 16 } else { 16 << 10 };
+/// The highest slots of a listing that are remembered.
+const LAST_LISTED: usize = 16;
 /// Chunks near the end that are read whole at a time.
 const WHOLE_PARALLEL: usize = 4;
 /// Slots behind the last listed one that are read at a time.
@@ -33,6 +36,8 @@ pub(super) struct Slot {
 pub(super) struct Walked {
     pub(super) start: u64,
     pub(super) slots: Vec<Slot>,
+    /// The last few slots after the end at which a zone listed an object, in order.
+    pub(super) behind: Vec<u64>,
 }
 
 /// How many zones said what of a slot, before anything was sealed there.
@@ -73,10 +78,13 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
             start,
             proven: unsealed.adopted.unwrap_or(0),
         };
-        let listed = walk.highest_listed().await;
+        let last_listed = walk.last_listed().await;
+        let listed = last_listed.last().copied();
         let barrier = walk.barrier(listed).await?;
         let slots = self.slots(&walk, listed, barrier).await?;
-        Ok(Walked { start, slots })
+        let end = start + slots.len() as u64;
+        let behind = last_listed.into_iter().filter(|slot| *slot > end).collect();
+        Ok(Walked { start, slots, behind })
     }
 
     /// Decides slot by slot, up to the barrier at most.
@@ -181,42 +189,42 @@ impl Walk<'_> {
         Ok(slot)
     }
 
-    /// The highest slot that any zone lists, among those that answer in time. This is only a hint.
-    async fn highest_listed(&self) -> Option<u64> {
+    /// The highest slots that the zones list, among those that answer in time. This is only a hint.
+    async fn last_listed(&self) -> BTreeSet<u64> {
         let mut lists: FuturesUnordered<_> = self.zones.zones.iter().map(|zone| self.list(zone)).collect();
         let patience_ends = Instant::now() + self.zones.inner.options.zone_patience;
-        let mut highest = None;
+        let mut highest = BTreeSet::new();
         loop {
             tokio::select! {
                 biased;
                 answer = lists.next() => match answer {
-                    Some(answer) => highest = highest.max(answer.flatten()),
+                    Some(answer) => highest.extend(answer.into_iter().flatten()),
                     None => return highest,
                 },
-                () = sleep_until(patience_ends), if highest.is_some() => return highest,
+                () = sleep_until(patience_ends), if !highest.is_empty() => return highest,
             }
         }
     }
 
-    /// The highest slot that the zone lists. The outer `None` if it did not answer.
-    async fn list(&self, zone: &ZoneState) -> Option<Option<u64>> {
+    /// The highest slots that the zone lists. `None` if it did not answer.
+    async fn list(&self, zone: &ZoneState) -> Option<Vec<u64>> {
         let prefix = ChunkId::epoch_prefix(self.channel, self.epoch);
         let mut after = self.start.checked_sub(1).map(|slot| self.id(slot).key());
-        let mut highest = None;
+        let mut highest = Vec::new();
         loop {
             let page = zone.store.list(&prefix, after.as_deref(), LIST_PAGE);
-            let page = timeout(self.zones.inner.options.read_timeout, page)
+            let mut page = timeout(self.zones.inner.options.read_timeout, page)
                 .await
                 .ok()?
                 .ok()?;
-            let full = page.len() >= LIST_PAGE;
-            let last = page.into_iter().next_back();
             // Other objects there do not matter.
-            highest = highest.max(last.as_deref().and_then(ChunkId::parse).map(|id| id.slot.0));
-            if !full {
+            let last = &page[page.len().saturating_sub(LAST_LISTED)..];
+            highest.extend(last.iter().filter_map(|key| Some(ChunkId::parse(key)?.slot.0)));
+            highest.drain(..highest.len().saturating_sub(LAST_LISTED));
+            if page.len() < LIST_PAGE {
                 return Some(highest);
             }
-            after = last;
+            after = page.pop();
         }
     }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
+
 use super::*;
 use crate::support::Chat;
 
@@ -337,5 +339,28 @@ async fn the_log_of_a_fresh_cell_is_salted() -> Result<()> {
     stop(started_with_records(&node).await?, true).await?;
     let (file, _) = find(&log_dir(&node), "record-a0").expect("it is stored");
     assert_eq!(fs::read(file)?[..10], *b"MRDISK\0\0\x02\0");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_chunk_that_a_bucket_has_lost_is_reported_by_the_takeover() -> Result<()> {
+    let scratch = Scratch::new("log-bucket")?;
+    let bucket = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
+    let mut node = Node::local(scratch.path(), "node").with(["--flush-interval=1h"]);
+    node.store = bucket.url("");
+    let server = node.start().await?;
+    server.api().create_basin().await?;
+    for body in ["kept", "lost", "dropped"] {
+        server.api().append("s", body).await?;
+    }
+    server.kill().await?;
+    let store = millrace_wal::open_url(&node.store, &Default::default())?;
+    let chunks = store.list("wal/", None, 100).await?;
+    let lost = &chunks[chunks.len() - 2];
+    store.delete(&millrace_wal::unproven(lost)).await?;
+    let mut server = node.start().await?;
+    assert_eq!(server.api().bodies("s").await?, ["kept"]);
+    server.logged("the store has lost an acknowledged chunk").await?;
+    assert!(server.stop().await?.contains(lost));
     Ok(())
 }

@@ -171,3 +171,57 @@ async fn the_same_seed_gives_the_same_recovery() {
     assert!(first.0.seqs.starts_with(&first.2));
     assert_eq!(first, run().await);
 }
+
+async fn lost_chunks(cell: &Cell) -> u64 {
+    settle().await;
+    cell.wal
+        .metrics()
+        .lost_total
+        .load(std::sync::atomic::Ordering::Relaxed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_chunk_is_reported_even_if_only_one_follows_it() {
+    for (zones, quorum, written) in [(1, 1, 7), (1, 1, 30), (3, 2, 30)] {
+        let cell = Cell::new(zones, quorum);
+        let group = Group::new(&cell);
+        let mut owner = first_owner(&cell);
+        for _ in 0..written {
+            owner.write(1).await;
+        }
+        settle().await;
+        let by = group.assign(true);
+        // The barrier of an interrupted takeover.
+        let (kind, nonce) = (ChunkKind::Seal { by }, nonce(by));
+        let seal = Chunk::seal(ChunkMeta {
+            id: id(1, 50),
+            kind,
+            nonce,
+        });
+        for store in &cell.memory {
+            store.delete(&crate::unproven(&id(1, 5).key())).await.unwrap();
+            store.create(&id(1, 50).key(), &seal.payload).await.unwrap();
+        }
+        assert_eq!(recovered(&cell, &group).await.seqs, [0, 1, 2, 3, 4]);
+        assert_eq!(lost_chunks(&cell).await, written - 6);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_hung_until_a_crash_is_no_loss_however_many_chunks_follow_it() {
+    let cell = Cell::new(1, 1);
+    let group = Group::new(&cell);
+    let hangs = Rule::new(Fault::FailBefore).op(Op::Create);
+    let hangs = cell.faults[0].add(hangs.key(|key| key == id(1, 5).key()));
+    let mut owner = first_owner(&cell);
+    owner.write(5).await;
+    while owner.submit() {
+        settle().await;
+    }
+    drop(owner);
+    cell.faults[0].remove(hangs);
+    assert_eq!(cell.holds(id(1, 20)).await, 1);
+    group.assign(true);
+    assert_eq!(recovered(&cell, &group).await.seqs, [0, 1, 2, 3, 4]);
+    assert_eq!(lost_chunks(&cell).await, 0);
+}
