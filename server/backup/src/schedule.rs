@@ -17,10 +17,13 @@ pub struct Schedule {
     pub url: String,
     pub every: Duration,
     pub keep: Duration,
-    pub verify_every: Option<Duration>,
+    pub verify_every: Duration,
 }
 
 impl Schedule {
+    /// The longest default of `verify_every`, and the period in a target without a schedule.
+    pub const VERIFY_EVERY_DEFAULT: Duration = Duration::from_secs(30 * 24 * 3600);
+
     /// How long a new leader waits before it looks at the target.
     pub(super) fn first_pause(&self) -> Duration {
         SETTLE.min(self.every)
@@ -50,7 +53,7 @@ mod tests {
 
     fn every(seconds: u64) -> Schedule {
         Schedule {
-            verify_every: None,
+            verify_every: Duration::MAX,
             url: String::new(),
             every: Duration::from_secs(seconds),
             keep: Duration::ZERO,

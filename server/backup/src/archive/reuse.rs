@@ -1,8 +1,8 @@
 //! Which of the target's files a new backup can count on.
 //!
-//! A file must have the right size. With `backup-verify-every`, each file also has its own moment in every such period,
-//! given by a hash of its name, and the first backup after that moment reads it. So the work is spread evenly,
-//! and needs no record besides the time of the previous backup.
+//! A file must have the right size. Each file also has its own moment in every period of `backup-verify-every`, given by a
+//! hash of its name, and the first backup after that moment reads it. So the work is spread evenly, and needs no record
+//! besides the time of the previous backup.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -10,6 +10,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use millrace_api::bug::{Bug, planted};
 
 use super::{Archive, ArchiveError, Pace};
+use crate::Schedule;
 use crate::format::{FileKey, Name};
 
 #[derive(Default)]
@@ -34,24 +35,21 @@ impl Reusable {
         if planted(Bug::BackupTrustsCondemned) {
             condemned.clear();
         }
-        let mut window = None;
-        if let Some(schedule) = &archive.writer.schedule
-            && let Some(period) = schedule.verify_every
-        {
-            let previous_ms = archive.newest().await?.map_or(0, |backup| backup.began_ms);
+        let mut previous_ms = archive
+            .newest()
+            .await?
+            .map_or(began_ms, |backup| backup.began_ms.min(began_ms));
+        let mut period = Schedule::VERIFY_EVERY_DEFAULT;
+        if let Some(schedule) = &archive.writer.schedule {
+            period = schedule.verify_every;
             // After a long pause, a new backup matters more than catching up.
             let longest_ms = (period / 4).max(2 * schedule.every).as_millis() as u64;
-            window = Some((
-                period.as_millis(),
-                previous_ms.clamp(began_ms.saturating_sub(longest_ms), began_ms),
-            ));
+            previous_ms = previous_ms.max(began_ms.saturating_sub(longest_ms));
         }
         let is_due = |file: FileKey| {
-            window.is_some_and(|(period_ms, previous_ms)| {
-                let offset = BuildHasherDefault::<DefaultHasher>::new().hash_one(file.name);
-                let turn = |at_ms: u64| (u128::from(at_ms) + u128::from(offset)) / period_ms;
-                turn(previous_ms) != turn(began_ms)
-            })
+            let offset = BuildHasherDefault::<DefaultHasher>::new().hash_one(file.name);
+            let turn = |at_ms: u64| (u128::from(at_ms) + u128::from(offset)) / period.as_millis();
+            turn(previous_ms) != turn(began_ms)
         };
         let (mut found, mut due) = (Self::default(), Vec::new());
         let sort = |file: FileKey, size: u64| match file.name {

@@ -463,7 +463,7 @@ async fn the_backups_of_one_period_share_the_reading_and_replace_every_damaged_f
         url: String::new(),
         every,
         keep: every,
-        verify_every: Some(4 * every),
+        verify_every: 4 * every,
     });
     let target = Target::new().written_by(Writer {
         schedule,
@@ -494,6 +494,20 @@ async fn the_backups_of_one_period_share_the_reading_and_replace_every_damaged_f
             .unrepaired()
             .is_some()
     );
+}
+
+#[tokio::test]
+async fn backups_without_a_schedule_replace_a_damaged_file_within_the_default_period() {
+    let target = Target::new();
+    let first = target.backup(0, &[1, 2, 3]).await;
+    for key in target.keys("objects/").await {
+        target.damage(&key).await;
+    }
+    let period_ms = crate::Schedule::VERIFY_EVERY_DEFAULT.as_millis() as u64;
+    for began_ms in [period_ms / 2, period_ms] {
+        target.backup(began_ms, &[1, 2, 3]).await;
+    }
+    assert!(target.is_intact(&first).await);
 }
 
 #[tokio::test]

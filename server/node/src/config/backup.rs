@@ -32,7 +32,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<Schedule>, ConfigErr
         url,
         every,
         keep,
-        verify_every,
+        verify_every: verify_every.unwrap_or(keep.clamp(EVERY_MIN, Schedule::VERIFY_EVERY_DEFAULT)),
     }))
 }
 
@@ -87,6 +87,22 @@ mod tests {
         let text = "backup = 's3://backups/a'\nbackup-every = '5m'\nbackup-keep = '2h'";
         let schedule = resolved(text).unwrap().unwrap();
         assert_eq!((schedule.every.as_secs(), schedule.keep.as_secs()), (300, 7200));
+    }
+
+    #[test]
+    fn files_are_verified_within_backup_keep_and_at_least_every_thirty_days() {
+        for (setting, expected) in [
+            ("", KEEP_DEFAULT.as_secs()),
+            ("backup-keep = '2h'", 7200),
+            ("backup-keep = '0s'", 1),
+            ("backup-keep = '10y'", KEEP_DEFAULT.as_secs()),
+            ("backup-keep = '2h'\nbackup-verify-every = '3h'", 10_800),
+        ] {
+            let schedule = resolved(&format!("backup = 's3://b'\n{setting}"))
+                .unwrap()
+                .unwrap();
+            assert_eq!(schedule.verify_every.as_secs(), expected, "{setting}");
+        }
     }
 
     #[test]

@@ -238,7 +238,6 @@ async fn the_schedule_replaces_damaged_files_and_frees_a_full_target() {
         no_flushes(settings);
         settings.backup = Some(target.url.clone());
         settings.backup_every = Some(Duration::from_secs(1));
-        settings.backup_verify_every = Some(Duration::from_secs(4));
         settings.backup_keep = Some(Duration::from_secs(10));
     })
     .await;
