@@ -34,6 +34,8 @@ persistence:
 restore:
   # URL of a backup target, for a new release. While it is set, a Job restores the backup and no node runs.
   from: ""
+  # "revoke" or "keep" the backup's access tokens. Required if it has any, because some may have been revoked since.
+  tokens: ""
   # Further flags of `millrace restore`. Example: ["--at=2026-01-31T12:00:00Z"]
   args: []
 

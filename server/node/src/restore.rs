@@ -9,7 +9,7 @@ use millrace_api::id::NodeId;
 use millrace_metadata::id::{ClusterId, DirectoryId};
 use millrace_metadata::record::Security;
 use millrace_raft::offline::Founder;
-pub use millrace_server_backup::restore::{Gap, Request, RestoreError, Scope, Step};
+pub use millrace_server_backup::restore::{Gap, Request, RestoreError, Scope, Step, Tokens};
 
 use millrace_server_backup::restore::{Layout, Place, Plan};
 use millrace_server_base::env::Env;
@@ -32,6 +32,8 @@ pub struct Restored {
     pub unprotected: Vec<&'static str>,
     /// The original was a location of an account.
     pub is_detached: bool,
+    /// What was done with the backup's access tokens; `None` if none were to be restored.
+    pub tokens: Option<Tokens>,
 }
 
 /// Verifies the backup, then writes it to the empty stores and data directory of `config`. A node started with the same
@@ -73,6 +75,7 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         unprotected: unprotected(config, &filled.security, filled.rows.reader().security()?),
         is_detached: filled.rows.reader().account()?.is_some(),
         gaps: filled.gaps,
+        tokens: filled.tokens,
     })
 }
 

@@ -239,6 +239,8 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
     // The temporary directory is not writable either.
     let open = dir.join("open").display().to_string();
     let mut command = millrace(&["restore", "--from", &target, "--data-dir", &open]);
+    support::run(&mut command).await.assert_fails("--tokens revoke");
+    command.arg("--tokens=keep");
     let ran = support::run(command.env("TMPDIR", "/proc/none"))
         .await
         .assert_ok();
@@ -247,9 +249,25 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
         "{ran:?}"
     );
 
+    let revoked = with_tokens(dir, "revoked");
+    let server = restore_to(&revoked, &target, &["--tokens=revoke"]).await?;
+    for secret in [ROOT, &secrets[0]] {
+        assert_eq!(status(Caller(&server, secret).read(plain, "fenced")).await?, 401);
+    }
+    let mut issue = millrace(&["token", "issue", "admin", "--data-dir"]);
+    let admin = support::run(issue.arg(&revoked.data_dir))
+        .await
+        .assert_ok()
+        .stdout;
+    assert_eq!(
+        status(Caller(&server, admin.trim()).read(plain, "fenced")).await?,
+        200
+    );
+    server.stop().await?;
+
     // Without the file of the root token.
     let restored = with_tokens(dir, "restored");
-    let server = restore_to(&restored, &target, &[]).await?;
+    let server = restore_to(&restored, &target, &["--tokens=keep"]).await?;
     let root = Caller(&server, ROOT);
     let valid = Caller(&server, &secrets[0]);
     assert_eq!(status(valid.read(plain, "fenced")).await?, 200);

@@ -15,6 +15,7 @@
 {{- $pod := include "millrace.pod" (list . "node") | replace "$(POD_NAME)" (printf "%s-0" $name) | fromYaml }}
 {{- $container := omit (first $pod.spec.containers) "ports" "livenessProbe" "readinessProbe" "lifecycle" }}
 {{- $args := list "restore" }}
+{{- with .Values.restore.tokens }}{{ $args = append $args (printf "--tokens=%s" .) }}{{ end }}
 {{- range prepend (.Values.restore.args | default list) (printf "--from=%s" .Values.restore.from) }}
 {{- $args = append $args (replace "$" "$$" .) }}
 {{- end }}

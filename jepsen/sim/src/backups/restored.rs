@@ -22,7 +22,7 @@ use millrace_server_backup::verify::{VerifyEvent, verify};
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{EXPRESS_ZONES, NodeConfig, Settings};
 use millrace_server_node::node::Node;
-use millrace_server_node::restore::{Request, Scope, restore};
+use millrace_server_node::restore::{Request, Scope, Tokens, restore};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -142,6 +142,7 @@ impl Cell {
             // A backup by the schedule may be older than the basin.
             scope: Scope {
                 basin: (self.one_basin && oracle.has_begun(during.start)).then_some(&basin),
+                tokens: Some(Tokens::Keep),
                 ..Scope::default()
             },
             scratch: None,

@@ -9,7 +9,7 @@ use millrace_raft::group::Meta;
 use millrace_server_backup::archive::Archive;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{NodeConfig, Role};
-use millrace_server_node::restore::{Request, Scope, restore};
+use millrace_server_node::restore::{Request, Scope, Tokens, restore};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use turmoil::Sim;
@@ -73,7 +73,10 @@ impl Site {
             let request = Request {
                 archive: &archive,
                 manifest: &archive.choose(None).await?,
-                scope: Scope::default(),
+                scope: Scope {
+                    tokens: Some(Tokens::Keep),
+                    ..Scope::default()
+                },
                 scratch: None,
                 report: &|_| {},
             };

@@ -86,14 +86,16 @@ pub async fn detach(rows: &Rows, layout: &Layout, now_ms: u64) -> Result<(), Res
             }
             Family::System => retain(rows, family, is_kept).await?,
             Family::Channels => {
-                edit::<Channels>(rows, |txn, id, row| {
+                edit::<Channels>(rows, &[], |txn, id, row| {
                     txn.write::<Channels>(&id, &freed(row, layout));
                 })
                 .await?;
             }
-            Family::Streams => edit::<Streams>(rows, |txn, _, stream| close(txn, stream, now_ms)).await?,
+            Family::Streams => {
+                edit::<Streams>(rows, &[], |txn, _, stream| close(txn, stream, now_ms)).await?
+            }
             Family::SegmentObjects => {
-                edit::<SegmentObjects>(rows, |txn, id, row| {
+                edit::<SegmentObjects>(rows, &[], |txn, id, row| {
                     if row.death.is_some() {
                         txn.remove::<SegmentObjects>(&id);
                     }
@@ -167,7 +169,7 @@ fn close(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64) {
     txn.write::<Streams>(&stream.id, &stream);
 }
 
-async fn retain(
+pub(super) async fn retain(
     rows: &Rows,
     family: Family,
     keep: fn(&[u8]) -> Result<bool, RestoreError>,
@@ -190,14 +192,15 @@ async fn retain(
     }
 }
 
-/// Calls `change` for each row of a table that has a family to itself.
-async fn edit<T: Table>(
+/// Calls `change` for each row of a table. `prefix` is empty if the table has a family to itself.
+pub(super) async fn edit<T: Table>(
     rows: &Rows,
+    prefix: &[u8],
     change: impl Fn(&mut Txn<'_>, T::Key, T::Row),
 ) -> Result<(), StoreError> {
     let mut after: Option<Vec<u8>> = None;
     loop {
-        after = edit_page::<T>(rows, after.as_deref(), &change)?;
+        after = edit_page::<T>(rows, prefix, after.as_deref(), &change)?;
         if after.is_none() {
             return Ok(());
         }
@@ -208,10 +211,11 @@ async fn edit<T: Table>(
 /// Returns the last key of the page.
 fn edit_page<T: Table>(
     rows: &Rows,
+    prefix: &[u8],
     after: Option<&[u8]>,
     change: &impl Fn(&mut Txn<'_>, T::Key, T::Row),
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    let page = rows.rows::<T>(&[], after, PAGE)?;
+    let page = rows.rows::<T>(prefix, after, PAGE)?;
     let last = page.last().map(|(key, _)| T::key(key));
     let mut txn = Txn::new(rows);
     for (key, row) in page {

@@ -34,6 +34,11 @@ pub enum RestoreError {
     IsQueue(StreamName),
     #[error("the stream cannot be restored: its Stream-Expires-At ({0}) has passed")]
     Expired(Rfc3339),
+    #[error(
+        "the backup has access tokens, and cannot know which were revoked since. Pass `--tokens revoke` to revoke all of \
+         them, including the root token, or `--tokens keep` to make them valid as they were at the time of the backup"
+    )]
+    TokensUndecided,
     #[error("the backup has a metadata row that this release cannot restore: {0}")]
     UnknownRow(String),
     #[error("cannot restore with these settings: {0}")]

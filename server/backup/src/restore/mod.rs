@@ -1,7 +1,7 @@
 //! Makes a new cell from a backup.
 //!
 //! ```text
-//!  Plan::new, writes nothing:  stores empty? ─► load ─► select a basin ─► verify ─► detach from the old cell
+//!  Plan::new, writes nothing:  stores empty? ─► load ─► select a basin ─► tokens ─► verify ─► detach from the old cell
 //!  Plan::copy:                 markers ─► objects ─► rows for the caller to write, last
 //! ```
 //!
@@ -17,6 +17,7 @@ mod gaps;
 mod stores;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 use std::path::Path;
 
@@ -31,6 +32,7 @@ pub use self::error::RestoreError;
 pub use self::gaps::Gap;
 use self::stores::Origin;
 pub use self::stores::{Layout, Marked, Place};
+pub use self::tokens::Tokens;
 use millrace_server_base::env::Env;
 
 use super::archive::{Archive, ArchiveError};
@@ -59,6 +61,8 @@ pub struct Scope<'a> {
     pub new_name: Option<&'a StreamName>,
     /// Leaves out the objects that are damaged or missing.
     pub skips_damaged: bool,
+    /// Required if access tokens would be restored.
+    pub tokens: Option<Tokens>,
 }
 
 /// The progress of a restore.
@@ -81,6 +85,7 @@ pub struct Plan<'a> {
     contents: Contents,
     objects: Vec<ObjectRef>,
     security: Security,
+    tokens: Option<Tokens>,
 }
 
 /// A cell whose stores are filled. It exists once its rows are written.
@@ -95,6 +100,8 @@ pub struct Filled {
     pub gaps: Vec<Gap>,
     /// What the original cell required, as far as its metadata shows.
     pub security: Security,
+    /// What was done with the backup's access tokens; `None` if none were to be restored.
+    pub tokens: Option<Tokens>,
 }
 
 impl Request<'_> {
@@ -139,6 +146,7 @@ impl<'a> Plan<'a> {
             contents.rows =
                 basin::select(&contents, name, request.scope, request.scratch, env.now_ms()).await?;
         }
+        let tokens = tokens::apply(&contents.rows, request.scope.tokens).await?;
         let first = Mutex::new(None);
         let report = |event: VerifyEvent| {
             if let VerifyEvent::Broken(broken) = &event
@@ -176,6 +184,7 @@ impl<'a> Plan<'a> {
             contents,
             objects,
             security,
+            tokens,
         })
     }
 
@@ -211,6 +220,7 @@ impl<'a> Plan<'a> {
         Ok(Filled {
             gaps,
             security: self.security,
+            tokens: self.tokens,
             expired_streams,
             rows: self.contents.rows,
             stores,

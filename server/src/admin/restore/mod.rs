@@ -5,13 +5,13 @@ mod stream;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use clap::{Arg, Args};
+use clap::{Arg, Args, ValueEnum};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::BasinName;
 use millrace_server_backup::BackupError;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{NodeConfig, Settings};
-use millrace_server_node::restore::{Gap, Request, Restored, Scope, Step, restore};
+use millrace_server_node::restore::{Gap, Request, Restored, Scope, Step, Tokens, restore};
 use millrace_server_stores::redacted;
 use serde_json::json;
 
@@ -41,6 +41,18 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "NAME", value_parser = basin_name)]
     pub basin: Option<BasinName>,
 
+    /// What to do with the backup's access tokens; required if it has any, except with --basin or --stream
+    ///
+    /// A backup cannot know which tokens were revoked after it. `revoke` revokes all of them, including the root token,
+    /// with their read links. `keep` makes them valid as they were at the time of the backup.
+    #[arg(
+        long,
+        value_name = "keep|revoke",
+        hide_possible_values = true,
+        conflicts_with = "basin"
+    )]
+    tokens: Option<TokensArg>,
+
     /// Leave out damaged and missing objects, and list the records that then cannot be read; not with --stream
     #[arg(long)]
     pub skip_damaged: bool,
@@ -52,6 +64,12 @@ pub struct RestoreArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: Settings,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum TokensArg {
+    Keep,
+    Revoke,
 }
 
 /// The settings are listed by `millrace server --help`. Each has a heading.
@@ -101,6 +119,10 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
         scope: Scope {
             basin: args.basin.as_ref(),
             skips_damaged: args.skip_damaged,
+            tokens: args.tokens.map(|tokens| match tokens {
+                TokensArg::Keep => Tokens::Keep,
+                TokensArg::Revoke => Tokens::Revoke,
+            }),
             ..Scope::default()
         },
         scratch: Some(scratch.path()),
@@ -152,10 +174,14 @@ fn show(console: &Console, step: Step) {
 /// How the new cluster differs from the original.
 fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String> {
     let mut warnings = vec![
-        "everything after the backup is undone: revoked tokens work again, deleted streams return, and sequence \
-         numbers are used again"
+        "everything after the backup is undone: deleted streams return, and sequence numbers are used again"
             .to_owned(),
     ];
+    if restored.tokens == Some(Tokens::Keep) {
+        warnings.push(
+            "tokens that were revoked or replaced after the backup work again; revoke them again".into(),
+        );
+    }
     for setting in &restored.unprotected {
         warnings.push(format!(
             "the original cluster ran with `{setting}`, and the new one does not; set it before the start"
@@ -163,8 +189,8 @@ fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String>
     }
     if restored.is_detached {
         warnings.push(
-            "the new cluster is detached from its account, and serves only its own basins, with the tokens in the \
-             backup. To replace a member, stop the original and join again; to replace the home, promote a member"
+            "the new cluster is detached from its account, and serves only its own basins. To replace a \
+             member, stop the original and join again; to replace the home, promote a member"
                 .into(),
         );
     }
@@ -196,6 +222,10 @@ fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String>
 
 fn next_steps(config: &NodeConfig, restored: &Restored) -> String {
     let mut text = "start the node with the same settings\n".to_owned();
+    if restored.tokens == Some(Tokens::Revoke) {
+        text += "all access tokens are revoked, including the root token: start with a new secret in root-token or \
+                 root-token-file, or run `millrace token issue admin` beside the running node\n";
+    }
     if config.cluster.is_some() {
         text += "then start the other nodes with empty data directories, and add each with `millrace cluster add \
                  NODE HOST:PORT --promote`; until then, this node has the only copy of the metadata\n";

@@ -30,7 +30,7 @@ pub struct StreamArgs {
     /// That cluster must not have a stream of this name, unless --as gives another. Needs temporary space for the
     /// stream's records.
     #[arg(long, value_name = "BASIN/STREAM", value_parser = stream_name, requires = "to",
-          conflicts_with_all = ["basin", "skip_damaged"])]
+          conflicts_with_all = ["basin", "skip_damaged", "tokens"])]
     pub stream: Option<(BasinName, StreamName)>,
 
     /// With --stream: restore it under this name, in the same basin
@@ -82,7 +82,7 @@ pub async fn run(args: &RestoreArgs, env: Env) -> anyhow::Result<()> {
         basin: Some(basin),
         stream: Some(stream),
         new_name: Some(&new_name),
-        skips_damaged: false,
+        ..Scope::default()
     };
     let node = until_interrupted(
         serve(args, scope, scratch.path(), &token, env),

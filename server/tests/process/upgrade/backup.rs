@@ -91,6 +91,7 @@ async fn a_backup_before_finalizing_has_what_earlier_releases_acknowledged() {
         let data_dir = restored.data_dir.to_str().unwrap();
         millrace(&[
             "restore",
+            "--tokens=keep",
             "--from",
             &target,
             "--data-dir",

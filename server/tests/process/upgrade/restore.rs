@@ -6,7 +6,7 @@ use millrace_metadata::version::{Feature, Version};
 use millrace_server_backup::archive::Archive;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::Node;
-use millrace_server_node::restore::{Request, restore};
+use millrace_server_node::restore::{Request, Scope, Tokens, restore};
 use millrace_testkit::releases;
 use millrace_wal::Use;
 
@@ -40,7 +40,10 @@ pub async fn assert_restores(dir: &Path, kept: &Kept, besides: impl AsyncFn(&Run
         let request = Request {
             archive: &archive,
             manifest: &manifest,
-            scope: Default::default(),
+            scope: Scope {
+                tokens: Some(Tokens::Keep),
+                ..Scope::default()
+            },
             scratch: None,
             report: &|_| {},
         };
