@@ -32,6 +32,8 @@ pub enum Proof {
     Unfinished,
     /// A probe, or a notice between processes. It holds no data.
     Temporary,
+    /// A copy that was set aside, or a note about one, which an operator has asked to delete.
+    Discarded,
     /// The node that sent the request has passed this gate.
     Forwarded,
 }
@@ -61,7 +63,7 @@ impl DeadKey {
             Proof::Flushed(_) => is_chunk,
             Proof::Released(_) => is_segment,
             Proof::Orphaned(_) | Proof::Damaged => is_chunk || is_segment,
-            Proof::Superseded | Proof::Pruned | Proof::Temporary => {
+            Proof::Superseded | Proof::Pruned | Proof::Temporary | Proof::Discarded => {
                 !is_chunk && !is_segment && key != MARKER_KEY
             }
             Proof::Unfinished => !is_chunk,
@@ -124,6 +126,7 @@ mod tests {
             (Proof::Superseded, [false, false, false, true]),
             (Proof::Pruned, [false, false, false, true]),
             (Proof::Temporary, [false, false, false, true]),
+            (Proof::Discarded, [false, false, false, true]),
             (Proof::Unfinished, [false, true, true, true]),
             (Proof::Forwarded, [true; 4]),
         ] {

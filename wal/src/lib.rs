@@ -61,7 +61,7 @@ pub use segment::{
     verify_object,
 };
 pub use zone::{
-    Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, LogSettings, MemoryStore, ObjectStoreZone,
-    Payload, ReadRange, Salvage, StoreEnvOptions, StoreError, StoreHandle, Use, ZoneStore, check_whole,
-    open_url, preflight, with_timeout,
+    Blocking, CreateOutcome, DiskOptions, DiskStore, Leftover, LocalStore, LogSettings, MemoryStore,
+    ObjectStoreZone, Payload, ReadRange, Salvage, StoreEnvOptions, StoreError, StoreHandle, Use, ZoneStore,
+    check_whole, open_url, preflight, with_timeout,
 };

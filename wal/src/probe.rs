@@ -52,6 +52,21 @@ pub async fn read(store: StoreHandle<'_>, key: &str) -> Result<CopyState<Bytes>,
     CopyState::of_read(store.get(key, ReadRange::Full).await)
 }
 
+/// Reads and checks a whole copy, for a caller that gives up the records of a damaged one. It reads such a copy a second
+/// time, because the bytes may have been cut or changed on their way.
+pub async fn read_twice_if_damaged<T>(
+    store: StoreHandle<'_>,
+    key: &str,
+    check: impl Fn(Bytes) -> Result<T, Damage>,
+) -> Result<CopyState<T>, StoreError> {
+    let first = read(store, key).await?.check(&check);
+    if !matches!(first, CopyState::Damaged(_)) {
+        return Ok(first);
+    }
+    drop(first);
+    Ok(read(store, key).await?.check(check))
+}
+
 /// Checks a chunk or a seal.
 pub fn check_chunk(id: ChunkId, bytes: Bytes) -> Result<DecodedChunk, Damage> {
     let chunk = decode_chunk(bytes)?;
@@ -110,4 +125,29 @@ pub async fn heal(
         store.delete(key, Proof::Damaged).await?;
     }
     store.upload(key, &Payload::from(intact)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::zone::{MemoryStore, ZoneStore};
+
+    #[tokio::test]
+    async fn a_copy_is_damaged_only_if_two_reads_fail_the_check() {
+        let store: &dyn ZoneStore = &MemoryStore::new();
+        store.upload("a", &Bytes::from("x").into()).await.unwrap();
+        for (bad_reads, is_intact) in [(1, true), (2, false)] {
+            let reads = Cell::new(0);
+            let check = |_| {
+                if reads.replace(reads.get() + 1) < bad_reads {
+                    return Err(Damage::Other("cut".into()));
+                }
+                Ok(())
+            };
+            let copy = read_twice_if_damaged(store.once(), "a", check).await.unwrap();
+            assert_eq!(matches!(copy, CopyState::Intact(())), is_intact);
+        }
+    }
 }

@@ -9,7 +9,7 @@ use millrace_metadata::query::{LiveObjects, View};
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
 use millrace_wal::probe::check_manifest;
-use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{Claim, Payload, ReadRange, StoreError, ZoneStore};
 
 pub(super) const CLAIM_PREFIX: &str = "claims/";
 /// Rows that are read at a time.
@@ -46,7 +46,7 @@ impl Remaining<'_> {
 
     /// Gives the new store the claims that all remaining stores have. Nodes that run renew theirs anyway, but those of
     /// stopped and fenced nodes must outlast several replacements. A claim with fewer copies may be that of a failed
-    /// start, and must not come to count.
+    /// start, and must not come to count. A damaged one is not spread.
     pub async fn copy_claims(&self, to: &dyn ZoneStore) -> Result<(), StoreError> {
         let Some(first) = self.stores.first() else {
             return Ok(());
@@ -57,6 +57,7 @@ impl Remaining<'_> {
                 copies.push(store.once().get(&key, ReadRange::Full).await?);
             }
             if let Some(Some(claim)) = copies.pop()
+                && Claim::decode(&claim).is_ok_and(|claim| claim.key() == key)
                 && copies.iter().all(|copy| copy.as_ref() == Some(&claim))
             {
                 to.once().create(&key, &Payload::from(claim)).await?;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_api::id::ZoneGen;
-use millrace_wal::{CreateOutcome, DeadKey, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, DeadKey, Leftover, Payload, ReadRange, StoreError, ZoneStore};
 
 /// A store of one generation. While it is shut, every call answers [`StoreError::Retry`] at once, so that the store
 /// counts as unreachable. An answer that comes after it was shut may be another store's, and does not count.
@@ -102,6 +102,11 @@ impl ZoneStore for Guard {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
         let answer = self.store()?.list(prefix, after, limit).await?;
+        self.pass(answer)
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        let answer = self.store()?.leftovers().await?;
         self.pass(answer)
     }
 

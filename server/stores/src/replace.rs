@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ZoneGen};
 use millrace_metadata::command::{Command, RegisterZone, RelocateZone};
@@ -18,10 +19,26 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::claims::Claims;
 use millrace_server_channel::wals::Wals;
-use millrace_wal::read_marker;
+use millrace_wal::{ZoneStore, read_marker};
 
 use super::express::{ExpressZones, ZoneState};
 use super::look::colliding;
+
+/// A note in a replica store that it took the place of another, which erasure cannot reach. It has that store's URL, or
+/// nothing if both were in the same place. It stays until an operator confirms that the previous store is wiped.
+pub const REPLACED_KEY: &str = "replaced";
+
+/// Writes that note. It comes before the registration, so that no store in use lacks it.
+pub(super) async fn note_replaced(
+    store: &dyn ZoneStore,
+    previous: String,
+) -> Result<(), millrace_wal::StoreError> {
+    store
+        .retrying()
+        .create(REPLACED_KEY, &Bytes::from(previous).into())
+        .await
+        .map(drop)
+}
 
 /// Why a store is not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -143,6 +160,9 @@ impl ExpressZones {
                 standing.map_err(|error| unusable(&error))?.zone_gen
             }
         };
+        note_replaced(&*store, String::new())
+            .await
+            .map_err(|error| unusable(&error))?;
         let command = match &looking.recorded {
             // The new store is where the previous one was.
             Some(location) => Command::from(RelocateZone {

@@ -18,7 +18,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
-use crate::zone::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use crate::zone::{CreateOutcome, Leftover, Payload, ReadRange, StoreError, ZoneStore};
 use crate::{DeadKey, joined};
 
 pub use gate::Gate;
@@ -302,6 +302,10 @@ impl<S: ZoneStore + ?Sized> ZoneStore for FaultStore<S> {
             plan.after(result).await
         })
         .await
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        self.inner.leftovers().await
     }
 
     async fn erase_deleted(&self) -> Result<(), StoreError> {

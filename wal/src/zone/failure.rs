@@ -1,34 +1,29 @@
 //! Errors of object stores, by remedy.
 
-use std::error::Error as _;
-
 use millrace_api::printable::without_userinfo;
-use object_store::Error;
+use object_store::{Error, RetryError};
 
 use super::StoreError;
 
-/// What servers say when a request was signed at another time than theirs: S3, AWS's token service, Azure, Google.
+/// What servers say when a request was signed at another time than theirs: S3, AWS's token service, Azure, Google. Only
+/// S3 has a code for it.
 const OTHER_TIME: [&str; 6] = [
-    "RequestTimeTooSkewed",
+    "<Code>RequestTimeTooSkewed</Code>",
     "Signature expired",
     "Signature not yet current",
     "Request date header too old",
     "Request date header is in the future",
     "in a reasonable timeframe",
 ];
-/// What S3 and Azure say of credentials that were good. Google says no more than that they are not.
+/// What AWS and Azure say of credentials that were good. Google says no more than that they are not.
 const EXPIRED: [&str; 3] = [
     "ExpiredToken",
     "token is expired",
     "Signature not valid in the specified time frame",
 ];
-/// What they say when there is no such bucket, which is no answer about an object in it.
-const NO_BUCKET: [&str; 3] = [
-    "NoSuchBucket",
-    "ContainerNotFound",
-    "The specified bucket does not exist",
-];
-/// What they say of an upload in parts that is over: S3 and Google, Azure.
+/// The codes for a missing bucket, which is no answer about an object in it.
+const NO_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
+/// The codes for an upload in parts that is over: S3 and Google, Azure.
 const NO_UPLOAD: [&str; 2] = ["NoSuchUpload", "InvalidBlockList"];
 /// The codes of MinIO and Ceph for a lack of room. They must match exactly, because a full backup target is pruned harder.
 const FULL: [&str; 3] = [
@@ -36,17 +31,18 @@ const FULL: [&str; 3] = [
     "XMinioAdminBucketQuotaExceeded",
     "QuotaExceeded",
 ];
-/// How a delete in a batch is denied on Azure: for lack of permission, or by a retention policy or a legal hold.
+/// How a delete in a batch is denied on Azure: for lack of permission, or by a retention policy or a legal hold. The
+/// client library has these only as text.
 const DELETE_DENIED: [&str; 2] = ["(code: 403)", "blob is immutable"];
-/// What stores say of a kind of request that they do not take.
-const UNSUPPORTED: [&str; 3] = ["InvalidRequest", "InvalidArgument", "405 Method Not Allowed"];
-/// What S3 says when it was asked in another region than the bucket's.
-const OTHER_REGION: [&str; 4] = [
-    "incorrectly configured region",
-    "PermanentRedirect",
+/// The codes for a kind of request that a store does not take.
+const UNSUPPORTED: [&str; 2] = ["InvalidRequest", "InvalidArgument"];
+/// S3's codes for a request in another region than the bucket's.
+const OTHER_REGION: [&str; 2] = [
     "AuthorizationHeaderMalformed",
     "IllegalLocationConstraintException",
 ];
+/// The client library's text for S3's redirect to another region. It gives neither the status nor the body.
+const REDIRECTED: &str = "incorrectly configured region";
 /// What the TLS library says of a certificate that a correct clock or a renewal makes valid.
 const OUT_OF_DATE: [&str; 4] = [
     "certificate expired",
@@ -89,14 +85,46 @@ const MISCONFIGURED: [(&[&str], &str); 7] = [
         "the server rejects the bucket name or the port: check the store's URL and endpoint",
     ),
 ];
-/// What stands before the status of an answer in the client library's text.
-const STATUS: &str = "status code: ";
 
-/// The library keeps its types to itself, so that what a server said is found in the text of an error alone.
+/// The response with which a server refused a request.
+#[derive(Clone, Copy)]
+struct Refusal<'a> {
+    status: u16,
+    body: &'a str,
+}
+
+impl<'a> Refusal<'a> {
+    /// `None` if the request failed without a response, as with a TLS error.
+    fn of(error: &'a Error) -> Option<Self> {
+        let failed = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>())?;
+        Some(Self {
+            status: failed.status()?.as_u16(),
+            body: failed.body().unwrap_or_default(),
+        })
+    }
+
+    fn is_full(self) -> bool {
+        let is_full = |code| self.status == 507 || FULL.contains(&code);
+        error_code(self.body).is_some_and(is_full) && !matches!(self.status, 429 | 502 | 503)
+    }
+}
+
+fn status(error: &Error) -> Option<u16> {
+    Refusal::of(error).map(|refusal| refusal.status)
+}
+
+fn has_code(error: &Error, codes: &[&str]) -> bool {
+    let code = Refusal::of(error).and_then(|refusal| error_code(refusal.body));
+    code.is_some_and(|code| codes.contains(&code))
+}
+
+/// Classifies an error by the status and code of the response, and by its wording where there is no code.
 pub(super) fn explain(error: &Error) -> StoreError {
     // It quotes the request's URL, which has the password of an endpoint.
     let message = without_userinfo(&with_causes(error));
-    let says = |what: &[&str]| what.iter().any(|what| message.contains(what));
+    let refusal = Refusal::of(error);
+    let text = refusal.map_or(message.as_str(), |refusal| refusal.body);
+    let says = |what: &[&str]| what.iter().any(|what| text.contains(what));
     if says(&OTHER_TIME) {
         // Not for good: the clock may be set at any time.
         return StoreError::Retry(format!(
@@ -110,17 +138,16 @@ pub(super) fn explain(error: &Error) -> StoreError {
             "the credentials have expired: replace them unless they renew automatically ({message})"
         ));
     }
-    let is_full = |code| status(&message) == Some(507) || FULL.contains(&code);
-    if error_code(&message).is_some_and(is_full) && !matches!(status(&message), Some(429 | 502 | 503)) {
+    if refusal.is_some_and(Refusal::is_full) {
         return StoreError::Full(message);
     }
     if says(&DELETE_DENIED) {
         return StoreError::Denied(message);
     }
-    if says(&NO_BUCKET) {
+    if has_code(error, &NO_BUCKET) {
         return no_bucket(error);
     }
-    if says(&OTHER_REGION) {
+    if has_code(error, &OTHER_REGION) || says(&[REDIRECTED]) {
         return StoreError::Invalid(format!(
             "the bucket is in another region: set its region with region= in the URL, or in AWS_REGION \
              ({message})"
@@ -137,9 +164,9 @@ pub(super) fn explain(error: &Error) -> StoreError {
         | Error::NotSupported { .. }
         | Error::NotImplemented { .. }
         | Error::UnknownConfigurationKey { .. } => StoreError::Invalid(message),
-        // The library does not classify the errors of listings and batches.
-        _ if matches!(status(&message), Some(401 | 403)) => StoreError::Denied(message),
-        _ if status(&message) == Some(501) => StoreError::Invalid(format!(
+        // The library does not classify the errors of batches and credential services.
+        _ if matches!(status(error), Some(401 | 403)) => StoreError::Denied(message),
+        _ if status(error) == Some(501) => StoreError::Invalid(format!(
             "the store does not support a request that Millrace requires, possibly a conditional write: \
              see docs/operate/stores.md ({message})"
         )),
@@ -147,11 +174,14 @@ pub(super) fn explain(error: &Error) -> StoreError {
     }
 }
 
+fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(error), |&cause| cause.source())
+}
+
 /// The error's text, and that of each cause which it does not quote. Why a connection failed is only in the causes.
 fn with_causes(error: &Error) -> String {
     let mut message = error.to_string();
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    for cause in causes.map(ToString::to_string) {
+    for cause in causes(error).map(ToString::to_string) {
         if !message.contains(&cause) {
             message = format!("{message}: {cause}");
         }
@@ -168,22 +198,37 @@ pub(super) fn no_bucket(error: &Error) -> StoreError {
 /// Whether an error says that there is no object under a key. That the bucket is missing says nothing of the kind: a
 /// reader must not take acknowledged records for absent.
 pub(super) fn is_absent(error: &Error) -> bool {
-    let names_bucket = |text: String| NO_BUCKET.iter().any(|what| text.contains(what));
-    matches!(error, Error::NotFound { .. }) && !names_bucket(error.to_string())
+    matches!(error, Error::NotFound { .. }) && !has_code(error, &NO_BUCKET)
 }
 
 /// Whether an upload in parts is over. An earlier request may have completed it whose answer was lost.
 pub(super) fn is_upload_gone(error: &Error) -> bool {
-    let message = error.to_string();
-    NO_UPLOAD.iter().any(|what| message.contains(what))
+    has_code(error, &NO_UPLOAD)
 }
 
 /// Whether the same request would be rejected again.
 pub(super) fn is_rejected(error: &Error) -> bool {
-    let message = error.to_string();
     matches!(error, Error::NotFound { .. })
         || !explain(error).retryable()
-        || UNSUPPORTED.iter().any(|what| message.contains(what))
+        || has_code(error, &UNSUPPORTED)
+        || status(error) == Some(405)
+}
+
+/// The body of a 400 response.
+pub(super) fn bad_request(error: &Error) -> Option<&str> {
+    let refusal = Refusal::of(error)?;
+    (refusal.status == 400).then_some(refusal.body)
+}
+
+/// The status and code with which a store declines a kind of request that it does not know or does not permit. `None` for
+/// any failure that may pass.
+pub(super) fn declined(error: &Error) -> Option<String> {
+    let Refusal { status, body } = Refusal::of(error)?;
+    let may_pass = OTHER_TIME.iter().chain(&EXPIRED).any(|sign| body.contains(sign));
+    if may_pass || !matches!(status, 400 | 403 | 404 | 405 | 501) {
+        return None;
+    }
+    Some(error_code(body).map_or_else(|| status.to_string(), |code| format!("{status} {code}")))
 }
 
 /// Whether a conditional create has met an object, or another create that may still fail.
@@ -197,11 +242,6 @@ pub(super) fn is_conflict(error: &Error) -> bool {
 /// The code in a store's XML error.
 pub(super) fn error_code(body: &str) -> Option<&str> {
     Some(body.split_once("<Code>")?.1.split_once("</Code>")?.0)
-}
-
-fn status(message: &str) -> Option<u16> {
-    let (_, status) = message.split_once(STATUS)?;
-    status.get(..3)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -263,12 +303,11 @@ mod tests {
 
     #[test]
     fn the_password_of_an_endpoint_is_not_quoted() {
-        for answer in ["connection refused", "NoSuchBucket"] {
-            let error = Error::Generic {
-                store: "S3",
-                source: format!("PUT http://user:HIDDEN@localhost:9/key: {answer}").into(),
-            };
-            let said = explain(&error).to_string();
+        let error = Error::Generic {
+            store: "S3",
+            source: "PUT http://user:HIDDEN@localhost:9/key failed".into(),
+        };
+        for said in [explain(&error), no_bucket(&error)].map(|error| error.to_string()) {
             assert!(
                 said.contains("http://localhost:9/key") && !said.contains("HIDDEN"),
                 "{said}"

@@ -29,8 +29,8 @@ use rustix::fs::{fsync, statfs};
 
 use super::local::explain;
 use super::{
-    Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, LogSettings, Payload, ReadRange, StoreError,
-    ZoneStore, check_prefix,
+    Blocking, CreateOutcome, DiskOptions, DiskStore, Leftover, LocalStore, LogSettings, Payload, ReadRange,
+    StoreError, ZoneStore, check_prefix,
 };
 use crate::{DeadKey, Proof};
 
@@ -308,6 +308,10 @@ impl ZoneStore for LoggedStore {
         }
         keys.truncate(limit);
         Ok(keys)
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        self.files.leftovers().await
     }
 
     async fn erase_deleted(&self) -> Result<(), StoreError> {

@@ -17,6 +17,7 @@ mod failure;
 mod grouped;
 mod handle;
 mod key;
+mod leftover;
 mod local;
 mod logged;
 mod memory;
@@ -43,6 +44,7 @@ pub use cloud::{UploadChecksum, is_exclusive, is_not_found_from_store};
 pub use disk::{DISK_OBJECT_BYTES_MAX, DiskOptions, DiskStore, LogSettings};
 pub use handle::{Pages, StoreHandle, with_timeout};
 pub use key::{KEY_LEN_MAX, check_key, check_prefix};
+pub use leftover::Leftover;
 pub use local::{LocalStore, create_dir_durably};
 pub use logged::{LoggedStore, Use, check_whole};
 pub use memory::MemoryStore;
@@ -53,6 +55,9 @@ pub use preflight::{PreflightError, preflight};
 pub use salvage::Salvage;
 pub use shaped::{Latency, Shape, ShapedStore};
 pub use upload::Uploads;
+
+/// Where a forced recovery copies the objects whose records it could not place. No sweep looks there.
+pub const UNRECOVERED_PREFIX: &str = "unrecovered/";
 
 /// What became of a create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -215,6 +220,12 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
     /// abandoned write. Only stores on local disks have something to do. The caller limits the time.
     async fn erase_deleted(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Lists what may hold the records of deleted objects, and that only an operator can remove. In a bucket, this takes
+    /// a few listings of all objects.
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        Ok(Vec::new())
     }
 
     /// Other processes use the store from now on, too: what this one has kept apart is moved to where they look. Nothing

@@ -17,10 +17,11 @@ use object_store::{
 use tokio::time::timeout;
 
 use super::alone::Alone;
+use super::cloud::leftovers::{Bucket, Listing};
 use super::failure::{explain, is_absent, is_conflict, no_bucket};
 use super::grouped::Grouped;
 use super::upload::{Uploader, Uploads};
-use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
+use super::{CreateOutcome, Leftover, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
 use crate::DeadKey;
 
 /// How a store is used.
@@ -37,6 +38,8 @@ pub struct ObjectStoreOptions {
     pub exclusive: bool,
     /// What is read has a version only where the bucket keeps old ones.
     pub shows_versions: bool,
+    /// Where the bucket's API shows copies of deleted objects.
+    pub listings: &'static [Listing],
 }
 
 impl Default for ObjectStoreOptions {
@@ -47,6 +50,7 @@ impl Default for ObjectStoreOptions {
             grouped_deletes: false,
             exclusive: false,
             shows_versions: false,
+            listings: &[],
         }
     }
 }
@@ -109,8 +113,8 @@ impl ObjectStoreZone {
         if self.options.shows_versions && is_kept && !self.keeps_versions.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 store = self.name,
-                "bucket versioning is enabled, so deletes free no space; add a lifecycle rule that \
-                 expires old versions, or use an unversioned bucket"
+                "bucket versioning is enabled, so deletes free no space and erase nothing; turn it \
+                 off, or add a lifecycle rule that expires old versions"
             );
         }
     }
@@ -324,6 +328,15 @@ impl ZoneStore for ObjectStoreZone {
             }
         }
         Ok(smallest.into_sorted_vec())
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        let bucket = Bucket {
+            client: &*self.clients.uploads,
+            prefix: &self.prefix,
+            keeps_versions: self.keeps_versions(),
+        };
+        bucket.leftovers(self.options.listings).await
     }
 
     async fn delete(&self, key: &DeadKey) -> Result<(), StoreError> {

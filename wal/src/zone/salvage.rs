@@ -12,7 +12,9 @@ use url::Url;
 
 use super::local::explain;
 use super::logged::{LOG_DIR, Locked, SIGN, in_use, lock};
-use super::{Blocking, CreateOutcome, DiskStore, LocalStore, Payload, ReadRange, StoreError, ZoneStore};
+use super::{
+    Blocking, CreateOutcome, DiskStore, Leftover, LocalStore, Payload, ReadRange, StoreError, ZoneStore,
+};
 use crate::{DeadKey, Proof};
 
 /// A log that was set aside has this name, and a number.
@@ -94,6 +96,22 @@ impl Salvage {
             .map_err(io)?;
         Ok(aside)
     }
+}
+
+/// The logs that repairs have set aside in a store's directory.
+pub(super) fn logs_set_aside(root: &Path) -> std::io::Result<Vec<Leftover>> {
+    let mut logs = Vec::new();
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(ASIDE_DIR) {
+            let path = entry.path();
+            logs.push(Leftover::Found(format!(
+                "{}, which a repair set aside; delete it",
+                path.display()
+            )));
+        }
+    }
+    Ok(logs)
 }
 
 fn rename_log(root: &Path) -> std::io::Result<Option<PathBuf>> {

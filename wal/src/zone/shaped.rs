@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand_distr::{Distribution, LogNormal};
 use tokio::time::sleep;
 
-use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use super::{CreateOutcome, Leftover, Payload, ReadRange, StoreError, ZoneStore};
 use crate::DeadKey;
 
 /// The standard normal distribution has 99 % of its mass below this.
@@ -161,6 +161,10 @@ impl ZoneStore for ShapedStore {
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
         self.answer_after(self.shape.get, 0).await;
         self.inner.list(prefix, after, limit).await
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        self.inner.leftovers().await
     }
 
     async fn erase_deleted(&self) -> Result<(), StoreError> {

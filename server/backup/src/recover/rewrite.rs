@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
@@ -14,7 +15,8 @@ use millrace_metadata::state::table::{ReadTable, ZoneRows};
 use millrace_raft::offline::Draft;
 use millrace_server_stores::EPOCHS_SKIPPED;
 use millrace_server_stores::mirror::OBJECT_BYTES;
-use millrace_wal::probe::{CopyState, check_chunk};
+use millrace_wal::probe::{CopyState, check_chunk, check_object};
+use millrace_wal::zone::UNRECOVERED_PREFIX;
 use millrace_wal::{ChunkId, Frame, FrameHeader, Payload, SegmentObjectBuilder};
 
 use super::plan::{Filler, Plan, Stored};
@@ -22,8 +24,6 @@ use super::stores::{Copies, Reachable};
 use super::survey::{Batch, Source};
 use super::{RecoverError, Setup};
 
-/// Where objects with unrecovered records are copied to. No sweep looks there.
-const UNRECOVERED: &str = "unrecovered/";
 /// Chunks that are read at a time.
 const READS: usize = 16;
 /// Covers a clock that has started at 1970. A later timestamp is in another unit, from a stream that was once uncapped.
@@ -77,8 +77,20 @@ pub async fn apply(
             Stored::Chunk(id) => (stores.of_class(plan.channels[&id.channel].class), id.key()),
             Stored::Object(id) => (stores.segments(), id.to_string()),
         };
-        if let CopyState::Intact(bytes) = from.first(&key, Some).await? {
-            let to = format!("{UNRECOVERED}{key}");
+        let if_intact = |bytes: Bytes| {
+            let checked = match stored {
+                Stored::Chunk(id) => check_chunk(*id, bytes.clone()).map(drop),
+                Stored::Object(id) => check_object(*id, &bytes),
+            };
+            checked.ok().map(|()| bytes)
+        };
+        let mut copy = from.first(&key, if_intact).await?;
+        if matches!(copy, CopyState::Damaged(_)) {
+            // It is all that is left of these records.
+            copy = from.first(&key, Some).await?;
+        }
+        if let CopyState::Intact(bytes) = copy {
+            let to = format!("{UNRECOVERED_PREFIX}{key}");
             stores.segments().upload(&to, &Payload::from(bytes)).await?;
         }
     }

@@ -71,7 +71,7 @@ impl Copies {
         let mut found = CopyState::Absent;
         for store in &self.stores {
             let check = |bytes| decode(bytes).ok_or_else(|| Damage::Other("failed to decode it".into()));
-            match probe::read(store.retrying(), key).await?.check(check) {
+            match probe::read_twice_if_damaged(store.retrying(), key, check).await? {
                 intact @ CopyState::Intact(_) => return Ok(intact),
                 damaged @ CopyState::Damaged(_) => found = damaged,
                 CopyState::Absent => {}

@@ -9,7 +9,9 @@
 //! | `rewrite` | copies the live records out of due objects |
 //! | `status` | reports what is pending, and why |
 //! | `now` | erases everything at an operator's request |
+//! | `leftovers` | then finds the copies that only the operator can remove |
 
+pub mod leftovers;
 pub mod now;
 pub mod rewrite;
 mod scan;

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
+use super::leftovers::{self, Consent};
 use super::status::ErasureStatus;
 use super::{Failure, PAGE, has_segment_below};
 use crate::sweep::erase_deleted;
@@ -55,10 +56,18 @@ pub struct Erased {
     /// A backup that began later has none of it.
     pub rewritten_at_ms: u64,
     pub objects: u64,
+    /// Kinds of copies that a store does not list.
+    pub unchecked: Vec<String>,
 }
 
 impl EraseNow {
-    pub async fn run(self, sweep: SweepRun) -> Result<Erased, Failure> {
+    /// `set_aside` describes the files with records in this node's data directory, which are obstacles.
+    pub async fn run(
+        self,
+        sweep: SweepRun,
+        consent: Consent,
+        set_aside: Vec<String>,
+    ) -> Result<Erased, Failure> {
         self.cell.linearize().await?;
         if !self.cell.meta.version()?.has(Feature::Erasure) {
             let version = Feature::Erasure.since();
@@ -88,10 +97,14 @@ impl EraseNow {
         let objects = self.rewrites(self.request().await?).await?;
         let rewritten_at_ms = self.status.clock.later_ms();
         self.sweep(sweep).await?;
+        self.report("stores checked for old copies", 0, None);
+        let patience = self.status.own.delays + PATIENCE;
+        let unchecked = leftovers::check(&self.cell, consent, set_aside, patience).await?;
         Ok(Erased {
             removed_before_ms,
             rewritten_at_ms,
             objects,
+            unchecked,
         })
     }
 
@@ -450,7 +463,7 @@ impl EraseNow {
     }
 }
 
-fn store_name(zone: u32) -> String {
+pub(super) fn store_name(zone: u32) -> String {
     match zone {
         0 => "the store".into(),
         zone => format!("replica store {zone}"),

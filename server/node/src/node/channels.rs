@@ -164,6 +164,7 @@ impl Components<'_> {
                 status: self.erasure.clone(),
                 ttls: self.frontend.ttls.clone(),
                 backup_url: self.context.config.backup.as_ref().map(|it| it.url.clone()),
+                data_dir: self.context.config.data_dir.clone(),
                 env: self.context.env.clone(),
             },
             express: self.stores.express.clone(),

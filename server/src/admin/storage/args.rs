@@ -101,9 +101,12 @@ pub enum StorageCommand {
     /// progress get time to finish.
     ///
     /// Exits with status 0 only if no record that was removed before the command is left in any store. Otherwise
-    /// prints the obstacle, and can be repeated. Lists all earlier backups in the node's --backup target, which may
-    /// hold such records, and does not change them. Exits with status 1 if it cannot list them.
-    Erase(ReachArgs),
+    /// prints the obstacles, and can be repeated. Old versions, soft-deleted objects and abandoned uploads in a bucket
+    /// are obstacles, and so are replaced replica stores and what a repair or recovery set aside.
+    ///
+    /// Prints what it does not cover. Lists all earlier backups in the node's --backup target, which may hold such
+    /// records, and does not change them. Exits with status 1 if it cannot list them.
+    Erase(EraseArgs),
     /// Repair a standalone node that cannot start because its log or unflushed chunks are damaged or missing
     ///
     /// Without --accept-data-loss, only prints the damage and what a repair would lose, and exits with status
@@ -146,6 +149,19 @@ pub struct Source {
     #[arg(long, value_name = "URLS", requires = "data_dir")]
     pub express: Option<String>,
 
+    #[command(flatten)]
+    pub reach: ReachArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct EraseArgs {
+    /// Confirm that you have wiped the copies that cannot be checked: replaced replica stores, and old versions in a
+    /// bucket that does not list them
+    #[arg(long)]
+    pub confirm_wiped: bool,
+    /// Delete the objects that `millrace recover` copied to unrecovered/, which may be the only copy of their records
+    #[arg(long)]
+    pub delete_unrecovered: bool,
     #[command(flatten)]
     pub reach: ReachArgs,
 }

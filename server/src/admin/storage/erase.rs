@@ -6,18 +6,30 @@ use millrace_api::printable;
 use millrace_server_base::env::Env;
 use serde_json::json;
 
+use super::args::EraseArgs;
 use super::print::{Printer, bar};
 use super::source::{Worker, refused};
 use crate::admin::client::NO_TIMEOUT;
 use crate::admin::pb::{self, erase_event::Event};
-use crate::admin::reach::ReachArgs;
 
 const INCOMPLETE: &str = "erasure is incomplete, and can be run again";
+/// The same in every cluster. The node adds what its stores do not list.
+const NOT_COVERED: [&str; 4] = [
+    "names, fencing tokens, Stream-Seq values and error messages from a queue's workers, which are in the metadata",
+    "forks, and unfinished copies and restores of streams, until you delete them too",
+    "backups, caches, freed disk blocks, and snapshots or replicas of volumes and buckets",
+    "what a repair or recovery set aside outside the stores and this node's data directory",
+];
 
-pub async fn run(reach: &ReachArgs, env: Env) -> anyhow::Result<bool> {
+pub async fn run(args: &EraseArgs, env: Env) -> anyhow::Result<bool> {
+    let reach = &args.reach;
+    let request = pb::EraseRequest {
+        confirm_wiped: args.confirm_wiped,
+        delete_unrecovered: args.delete_unrecovered,
+    };
     let client = Box::new(reach.client(env, NO_TIMEOUT)?);
     let address = client.first().await.context("erasure needs a running node")?;
-    let asked = client.ask(&address, pb::EraseRequest {}).await;
+    let asked = client.ask(&address, request).await;
     let mut events = asked.map_err(|error| refused(&address, &error))?;
     let (worker, mut printer) = (Worker::Node { client, address }, Printer::new(reach.json));
     let mut step = String::new();
@@ -38,6 +50,7 @@ pub async fn run(reach: &ReachArgs, env: Env) -> anyhow::Result<bool> {
                     "erased_before": Rfc3339(erased.removed_before_ms), "objects": erased.objects,
                     "backups_before": Rfc3339(erased.backups_before_ms), "backup_target": erased.backup_target,
                     "backups": erased.backups, "backup_error": erased.backup_error,
+                    "not_covered": not_covered(&erased),
                 });
                 printer.print(&json, &summary(&erased))?;
                 return Ok(erased.backup_error.is_none());
@@ -49,6 +62,11 @@ pub async fn run(reach: &ReachArgs, env: Env) -> anyhow::Result<bool> {
     bail!("{INCOMPLETE}: the connection has ended")
 }
 
+fn not_covered(erased: &pb::Erased) -> Vec<&str> {
+    let unchecked = erased.unchecked.iter().map(String::as_str);
+    unchecked.chain(NOT_COVERED).collect()
+}
+
 fn summary(erased: &pb::Erased) -> String {
     let backups = match (&erased.backup_target, &erased.backup_error) {
         (None, _) => "this node has no backup target".to_owned(),
@@ -58,9 +76,11 @@ fn summary(erased: &pb::Erased) -> String {
     };
     format!(
         "erased all records that were deleted, trimmed or expired before {}, from the log and {} segment objects\n\
-         backups that began before {} may still hold them; {backups}\n",
+         backups that began before {} may still hold them; {backups}\n\
+         not covered:\n  {}\n",
         Rfc3339(erased.removed_before_ms),
         erased.objects,
         Rfc3339(erased.backups_before_ms),
+        not_covered(erased).join("\n  "),
     )
 }

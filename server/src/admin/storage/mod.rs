@@ -56,7 +56,7 @@ pub async fn run(args: StorageArgs, env: Env) -> anyhow::Result<bool> {
             worker.close().await;
             done
         }
-        StorageCommand::Erase(reach) => erase::run(&reach, env).await,
+        StorageCommand::Erase(args) => erase::run(&args, env).await,
         StorageCommand::Repair(args) => repair::run(args, env).await,
     }
 }

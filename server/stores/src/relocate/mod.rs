@@ -29,7 +29,7 @@ use super::disk::local::TWO_LOGS_KEY;
 use super::express::{ExpressZones, ZoneState};
 use super::location::{Location, is_nested, is_same_store};
 use super::look::Looking;
-use super::replace::{ReplaceError, written_without};
+use super::replace::{REPLACED_KEY, ReplaceError, note_replaced, written_without};
 use super::{is_given_up, redacted};
 
 const PROBE_PREFIX: &str = "probe/";
@@ -133,6 +133,14 @@ impl ExpressZones {
         }
         let store = self.open(request).await?;
         let zone_gen = self.mark_empty(request, &looking, &*store).await?;
+        let previous = if is_same_store(&place, &looking.place) {
+            String::new()
+        } else {
+            looking.source.name()
+        };
+        note_replaced(&*store, previous)
+            .await
+            .map_err(|error| request.unusable(error))?;
         if holds_segments {
             let copied = remaining.copy_claims(&*store).await;
             copied.map_err(|error| request.unusable(format_args!("failed to copy the claims: {error}")))?;
@@ -255,7 +263,7 @@ impl ExpressZones {
         let is_leftover = |key: &str| {
             [MARKER_KEY, TWO_LOGS_KEY].contains(&key)
                 || key.starts_with(PROBE_PREFIX)
-                || (found.is_some() && key.starts_with(CLAIM_PREFIX))
+                || (found.is_some() && (key.starts_with(CLAIM_PREFIX) || key == REPLACED_KEY))
         };
         let stray = store.once().find("", |key| !is_leftover(key)).await;
         if let Some(key) = stray.map_err(|error| request.unusable(error))? {

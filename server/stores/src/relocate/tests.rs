@@ -7,7 +7,7 @@ use millrace_metadata::version::Feature;
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;
 use millrace_testkit::wait::eventually;
-use millrace_wal::{MemoryStore, Payload, ReadRange, StoreError, WalOptions, create_marker};
+use millrace_wal::{Claim, MemoryStore, Payload, ReadRange, StoreError, WalOptions, create_marker};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -289,13 +289,26 @@ async fn the_only_copy_of_a_segment_object_is_not_given_up_unasked() {
 #[tokio::test]
 async fn the_new_store_gets_the_claims_that_count() {
     let (scene, zones) = Scene::new().await;
-    let claim = Bytes::from_static(b"claim");
+    let [counts, failed, damaged] = [1, 2, 3].map(|node| Claim::fence(NodeId(node)));
     for url in &SETTINGS[..2] {
-        scene.put(url, "claims/1/5", claim.clone()).await;
+        scene.put(url, &counts.key(), counts.encode()).await;
+        scene.put(url, &damaged.key(), damaged.encode().slice(1..)).await;
     }
-    scene.put(SETTINGS[0], "claims/2/5", claim).await;
+    scene.put(SETTINGS[0], &failed.key(), failed.encode()).await;
     zones.prepare(&to(3, NEW)).await.unwrap();
     zones.relocate(&to(3, NEW)).await.unwrap();
     let claims = scene.stores.at(NEW).list(CLAIM_PREFIX, None, 9).await;
-    assert_eq!(claims.unwrap(), ["claims/1/5"]);
+    assert_eq!(claims.unwrap(), [counts.key()]);
+}
+
+#[tokio::test]
+async fn the_new_store_has_a_note_of_the_previous_one_unless_that_is_in_the_same_place() {
+    let (scene, zones) = Scene::new().await;
+    let store = scene.stores.at(NEW);
+    let note = async || store.get(REPLACED_KEY, ReadRange::Full).await.unwrap();
+    zones.relocate(&to(3, NEW)).await.unwrap();
+    assert_eq!(note().await.unwrap(), SETTINGS[2]);
+    store.clear();
+    zones.replace(3).await.unwrap();
+    assert_eq!(note().await.unwrap(), "");
 }

@@ -1,8 +1,12 @@
 //! Removed records leave the real files: by `millrace storage erase`, and by themselves.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use futures::FutureExt;
 use millrace_api::json::Rfc3339;
 use millrace_client::{Batch, Client};
+use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather, answer};
 use reqwest::Method;
 
 use super::log::{damage, find};
@@ -132,6 +136,54 @@ async fn erase_leaves_nothing_in_the_files_and_lists_earlier_backups() -> Result
         server.kill().await?;
         assert_kept(&node.start().await?.api()).await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn erase_fails_until_old_versions_in_the_bucket_are_deleted() -> Result<()> {
+    let (scratch, has_versions) = (Scratch::new("erase-versions")?, Arc::new(AtomicBool::new(true)));
+    let listed = has_versions.clone();
+    let bucket = DocumentedStore::behind(Cloud::S3, Weather::FAIR, move |request| {
+        let old = "<ListVersionsResult><Version><Key>old-chunk</Key><IsLatest>false</IsLatest></Version></ListVersionsResult>";
+        (request.path.contains("?versions") && listed.load(Relaxed)).then(|| answer(200, old))
+    });
+    let (bucket, mut node) = (bucket.await, Node::local(scratch.path(), "node").with(QUICK));
+    node.store = bucket.url("cell");
+    let _server = node.start().await?;
+    let erase = async || operate(&node, &["storage", "erase", "--confirm-wiped"]).await;
+    erase()
+        .await
+        .assert_fails("old versions of objects, such as old-chunk");
+    has_versions.store(false, Relaxed);
+    erase().await.assert_prints("Stream-Seq");
+    Ok(())
+}
+
+#[tokio::test]
+async fn erase_fails_until_what_a_repair_set_aside_is_deleted() -> Result<()> {
+    let scratch = Scratch::new("erase-aside")?;
+    let node = Node::local(scratch.path(), "node").with(["--flush-interval=1h"]);
+    let server = node.start().await?;
+    write(&server.api()).await?;
+    server.kill().await?;
+    damage(&store_dir(&node), "secret-trimmed")?;
+    let repaired = node.storage(&["repair", "--json", "--accept-data-loss"]).await;
+    let kept_in: Vec<String> = serde_json::from_value(lines(&repaired.assert_ok())[0]["kept_in"].clone())?;
+    assert_eq!(
+        kept_in.len(),
+        2,
+        "one in the store, and one in the data directory"
+    );
+    let node = Node::local(scratch.path(), "node").with(QUICK);
+    let _server = node.start().await?;
+    let failed = operate(&node, &["storage", "erase"])
+        .await
+        .assert_fails("set aside");
+    for dir in kept_in {
+        assert!(failed.says(&dir), "{failed:?}");
+        std::fs::remove_dir_all(dir)?;
+    }
+    operate(&node, &["storage", "erase"]).await.assert_ok();
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 //! | 404 | The store's code for a missing key, bucket or upload |
 //! | 401, 403 | Any error code of a store |
 //! | Success of a read | An ETag or a modification time. If its type is HTML, a second read must show that this was a guess |
+//! | Success of a ranged read | As many bytes as its `Content-Range` names |
 //! | Success of a write or delete | An empty body. The client library also requires the ETag of a write |
 //! | Success of a listing | A listing in the body, with a continuation token if it is truncated |
 //!
@@ -24,6 +25,7 @@ use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, Ht
 use tokio::time::{sleep, timeout};
 
 use super::checksum::Api;
+use super::leftovers::BucketRequest;
 use crate::zone::failure::error_code;
 
 /// Time for one request of a listing. Some stores need a minute.
@@ -47,6 +49,9 @@ pub(super) struct CheckedAnswers(pub HttpClient, pub Api);
 #[async_trait]
 impl HttpService for CheckedAnswers {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if let Some(to_bucket) = request.extensions().get::<BucketRequest>().cloned() {
+            return to_bucket.send(request, &self.0, &self.1).await;
+        }
         let query = request.uri().query().unwrap_or_default();
         // `session` fetches the credentials of a directory bucket.
         if query == "session" {
@@ -62,7 +67,9 @@ impl HttpService for CheckedAnswers {
         match *request.method() {
             Method::GET | Method::HEAD if answer.status().is_success() => {
                 let (head, body) = answer.into_parts();
-                Ok(if self.is_object(request, &head).await? {
+                Ok(if !is_whole_range(&head) {
+                    foreign(head, "its length differs from its Content-Range")
+                } else if self.is_object(request, &head).await? {
                     HttpResponse::from_parts(head, body)
                 } else {
                     foreign(head, "not an object")
@@ -143,6 +150,23 @@ async fn check(answer: HttpResponse, is_success: fn(&str) -> bool) -> Result<Htt
     } else {
         foreign(head, &text)
     })
+}
+
+/// The client library compares `Content-Range` with the request, and the HTTP client the body with `Content-Length`.
+/// Neither compares the two headers.
+fn is_whole_range(head: &Parts) -> bool {
+    let header = |name| head.headers.get(name)?.to_str().ok();
+    let lengths = || {
+        let (range, _) = header(CONTENT_RANGE)?
+            .trim()
+            .strip_prefix("bytes ")?
+            .split_once('/')?;
+        let (first, last) = range.split_once('-')?;
+        let end = last.parse::<u64>().ok()?.checked_add(1)?;
+        let sent: u64 = header(CONTENT_LENGTH)?.parse().ok()?;
+        Some((end.checked_sub(first.parse().ok()?)?, sent))
+    };
+    head.status != StatusCode::PARTIAL_CONTENT || lengths().is_none_or(|(named, sent)| named == sent)
 }
 
 fn is_html(head: &Parts) -> bool {

@@ -17,6 +17,10 @@ pub(super) fn from_machine<C: Debug + Send + Sync + 'static>(
     })
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; fetching credentials from the metadata service also failed ({1})")]
+struct NoCredentials(&'static str, #[source] Error);
+
 #[derive(Debug)]
 struct FromMachine<C> {
     service: Arc<dyn CredentialProvider<Credential = C>>,
@@ -30,11 +34,7 @@ impl<C: Debug + Send + Sync> CredentialProvider for FromMachine<C> {
     async fn get_credential(&self) -> Result<Arc<C>> {
         let missing = |error: Error| Error::Generic {
             store: "credentials",
-            source: format!(
-                "{}; fetching credentials from the metadata service also failed ({error})",
-                self.missing
-            )
-            .into(),
+            source: Box::new(NoCredentials(self.missing, error)),
         };
         self.service.get_credential().await.map_err(missing)
     }

@@ -10,6 +10,7 @@ mod credentials;
 #[cfg(any(test, feature = "testing"))]
 pub mod documented;
 mod gcs;
+pub(super) mod leftovers;
 mod s3;
 #[cfg(any(test, feature = "testing"))]
 mod server;
@@ -61,6 +62,7 @@ pub(super) fn open(url: &Url, options: &StoreEnvOptions) -> Result<ObjectStoreZo
         exclusive: settings.exclusive,
         // Google gives every object a version.
         shows_versions: url.scheme() != "gs",
+        listings: leftovers::Listing::of_scheme(url.scheme()),
     };
     let name = format!("{}://{bucket}/{prefix}", url.scheme());
     if settings.exclusive {

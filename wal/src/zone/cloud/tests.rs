@@ -365,3 +365,38 @@ async fn a_denied_listing_is_not_waited_for() {
         Err(StoreError::Denied(_))
     ));
 }
+
+#[tokio::test]
+async fn a_range_that_is_shorter_than_its_header_says_is_read_again() {
+    let tries = AtomicUsize::new(0);
+    let server = Server::start(move |_| {
+        let is_short = tries.fetch_add(1, Ordering::Relaxed).is_multiple_of(2);
+        let mut read = answer(206, if is_short { "ch" } else { "chun" });
+        let headers = read.headers_mut();
+        headers.insert("content-range", "bytes 0-3/5".parse().unwrap());
+        read
+    })
+    .await;
+    let store = server.s3("");
+    assert_eq!(
+        store.get(KEY, ReadRange::Range(0..4)).await,
+        Ok(Some("chun".into()))
+    );
+    assert_eq!(
+        store.get_pieces(KEY, 0..4, 4).await,
+        Ok(Some(vec!["chun".into()]))
+    );
+}
+
+#[tokio::test]
+async fn an_error_code_in_a_key_does_not_classify_an_error() {
+    let server = Server::start(|request| match request.method {
+        Method::GET => refusal(404, "NoSuchKey"),
+        _ => refusal(403, "AccessDenied"),
+    })
+    .await;
+    let store = server.s3("");
+    assert_eq!(store.get("NoSuchBucket", ReadRange::Full).await, Ok(None));
+    let denied = store.create("ExpiredToken", &payload()).await;
+    assert!(matches!(denied, Err(StoreError::Denied(_))), "{denied:?}");
+}

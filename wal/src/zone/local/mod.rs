@@ -36,7 +36,10 @@ use rustix::fs::{AtFlags, Mode, OFlags, fdatasync, fstat, fsync, mkdirat, openat
 use rustix::io::{Errno, pread};
 use temp::TempFiles;
 
-use super::{Blocking, CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
+use super::salvage::logs_set_aside;
+use super::{
+    Blocking, CreateOutcome, Leftover, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix,
+};
 use crate::DeadKey;
 
 /// Bytes of large objects that are on their way to the disk at a time.
@@ -203,6 +206,13 @@ impl ZoneStore for LocalStore {
             keys.into_iter().map(sized).collect()
         })
         .await
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, StoreError> {
+        let list = |inner: &Inner, _: &str| {
+            logs_set_aside(&inner.root).map_err(|error| explain(&inner.root.display(), error))
+        };
+        self.run("", list).await
     }
 
     async fn erase_deleted(&self) -> Result<(), StoreError> {

@@ -270,8 +270,7 @@ async fn read_slot(copies: &Copies, id: ChunkId) -> Result<(ChunkId, Slot), Stor
     let (key, mut chunk, mut seals, mut is_damaged) = (id.key(), None, 0, false);
     let mut stores = 0;
     for store in &copies.stores {
-        let copy = probe::read(store.retrying(), &key).await?;
-        match copy.check(|bytes| check_chunk(id, bytes)) {
+        match probe::read_twice_if_damaged(store.retrying(), &key, |bytes| check_chunk(id, bytes)).await? {
             CopyState::Intact(found) if found.meta().kind == fence::SEAL => {}
             CopyState::Intact(found) if found.meta().kind.is_seal() => seals += 1,
             CopyState::Intact(found) => (chunk, stores) = (Some(found), stores + 1),

@@ -1,9 +1,13 @@
 //! Runs `millrace storage erase`, and lists the backups that still hold the erased records.
 
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
 use futures::stream::BoxStream;
 use millrace_server_backup::archive::Archive;
 use millrace_server_base::env::Env;
 use millrace_server_base::ttl::Ttls;
+use millrace_server_maintenance::erasure::leftovers::Consent;
 use millrace_server_maintenance::erasure::now::{EraseNow, Erased, Progress};
 use millrace_server_maintenance::erasure::status::ErasureStatus;
 use millrace_server_stores::redacted;
@@ -11,6 +15,9 @@ use tonic::Status;
 
 use super::maintenance::Maintenance;
 use crate::admin::pb::{self, erase_event::Event};
+
+/// How the names begin of what `storage repair` and `recover` set aside in a data directory.
+const SET_ASIDE: [&str; 3] = ["damaged-chunks-", "repair-pending", "meta-before-recovery-"];
 
 /// The last event has the result.
 pub type EraseEvents = BoxStream<'static, Result<pb::EraseEvent, Status>>;
@@ -21,11 +28,20 @@ pub struct Erasure {
     pub ttls: Ttls,
     /// The target of scheduled backups.
     pub backup_url: Option<String>,
+    pub data_dir: Option<PathBuf>,
     pub env: Env,
 }
 
 impl Erasure {
-    pub(super) fn start(self, storage: &Maintenance) -> Result<EraseEvents, Status> {
+    pub(super) fn start(
+        self,
+        storage: &Maintenance,
+        request: pb::EraseRequest,
+    ) -> Result<EraseEvents, Status> {
+        let consent = Consent {
+            confirm_wiped: request.confirm_wiped,
+            delete_unrecovered: request.delete_unrecovered,
+        };
         let sweep = storage.sweep_run(false);
         storage.told(|out| async move {
             let erase = EraseNow {
@@ -34,7 +50,17 @@ impl Erasure {
                 ttls: self.ttls.clone(),
                 out,
             };
-            let erased = erase.run(sweep).await.map_err(|error| error.to_string())?;
+            let data_dir = self.data_dir.clone();
+            let listed = self
+                .env
+                .blocking
+                .run(move || Ok(data_dir.as_deref().map(set_aside).transpose()));
+            let listed = listed.await.map_err(|error| error.to_string())?;
+            let listed = listed.map_err(|error| format!("failed to list the data directory: {error}"))?;
+            let erased = erase
+                .run(sweep, consent, listed.unwrap_or_default())
+                .await
+                .map_err(|error| error.to_string())?;
             let event = Some(Event::Erased(self.with_backups(erased).await));
             Ok::<_, String>(pb::EraseEvent { event })
         })
@@ -45,6 +71,7 @@ impl Erasure {
             removed_before_ms: erased.removed_before_ms,
             backups_before_ms: erased.rewritten_at_ms,
             objects: erased.objects,
+            unchecked: erased.unchecked,
             backup_target: self.backup_url.as_deref().map(redacted),
             ..pb::Erased::default()
         };
@@ -63,6 +90,23 @@ impl Erasure {
         }
         result
     }
+}
+
+fn set_aside(data_dir: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if SET_ASIDE
+            .iter()
+            .any(|name| entry.file_name().to_string_lossy().starts_with(name))
+        {
+            found.push(format!(
+                "a repair or recovery set {} aside; delete it",
+                entry.path().display()
+            ));
+        }
+    }
+    Ok(found)
 }
 
 impl From<Progress> for pb::EraseEvent {

@@ -566,12 +566,18 @@ impl admin_server::Admin for AdminService {
     type EraseStream = EraseEvents;
 
     async fn erase(&self, request: Request<pb::EraseRequest>) -> RpcResult<EraseEvents> {
+        let asked = *request.get_ref();
         let begun = async {
             let node = self.node()?;
-            node.erasure.clone().start(&node.storage).map(Response::new)
+            node.erasure
+                .clone()
+                .start(&node.storage, asked)
+                .map(Response::new)
         };
+        let details =
+            json!({"confirm_wiped": asked.confirm_wiped, "delete_unrecovered": asked.delete_unrecovered});
         self.audited(&request)
-            .change("storage-erase", json!({}), begun)
+            .change("storage-erase", details, begun)
             .await
     }
 

@@ -2,6 +2,7 @@
 
 use http::{HeaderValue, Method};
 
+use super::super::leftovers::elements;
 use super::super::server::{HttpResponse, answer, refusal};
 use super::bucket::Bucket;
 use super::{Asked, Cloud, read};
@@ -16,6 +17,18 @@ pub fn served(cloud: Cloud, bucket: &mut Bucket, asked: &Asked<'_>) -> HttpRespo
     let key = asked.key.as_str();
     let upload = asked.query("uploadId");
     match (asked.method, upload) {
+        // The bucket has neither versioning nor soft delete.
+        (&Method::GET, _) if asked.query("softDeleted").is_some() => answer(
+            400,
+            r#"{"error": {"message": "Soft delete policy is required to list soft-deleted versions"}}"#,
+        ),
+        (&Method::GET, _) if asked.query("versions").is_some() => match cloud {
+            Cloud::Google => answer(200, "{}"),
+            _ => answer(200, "<ListVersionsResult></ListVersionsResult>"),
+        },
+        (&Method::GET, _) if asked.query("uploads").is_some() => {
+            answer(200, "<ListMultipartUploadsResult></ListMultipartUploadsResult>")
+        }
         (&Method::GET, _) if key.is_empty() => listing(bucket, asked),
         (&Method::GET | &Method::HEAD, _) => match bucket.objects.get(key) {
             Some(object) => of(cloud, read(asked, object, refusal(416, "InvalidRange"))),
@@ -124,9 +137,5 @@ fn listing(bucket: &Bucket, asked: &Asked<'_>) -> HttpResponse {
 
 /// What stands in each element of this name.
 pub fn between(xml: &str, name: &str) -> Vec<String> {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
-    let parts = xml.split(&*open).skip(1);
-    parts
-        .filter_map(|part| Some(part.split_once(&*close)?.0.to_owned()))
-        .collect()
+    elements(xml, name).map(str::to_owned).collect()
 }
