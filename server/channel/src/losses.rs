@@ -177,10 +177,10 @@ impl Survey<'_> {
     }
 
     pub async fn read(&self, id: ChunkId) -> Result<Content, LossError> {
-        let copy = probe::read(self.store.at_startup(self.name), &id.key()).await;
-        let copy = copy.map_err(|cause| self.failed(cause.into()))?;
         let unless_seal = |chunk: DecodedChunk| (!chunk.meta().kind.is_seal()).then_some(chunk);
-        match copy.check(|bytes| check_chunk(id, bytes).map(unless_seal)) {
+        let check = |bytes: Bytes| check_chunk(id, bytes).map(unless_seal);
+        let copy = probe::read_twice_if_damaged(self.store.at_startup(self.name), &id.key(), check).await;
+        match copy.map_err(|cause| self.failed(cause.into()))? {
             Content::Damaged(Damage::Format(error)) if error.is_from_later_release() => {
                 let why = format!("{} was written by a newer release: {error}", id.key());
                 Err(self.failed(StoreError::Invalid(why).into()))

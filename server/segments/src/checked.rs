@@ -1,12 +1,16 @@
 //! Reads that are checked at once. Where a store has several copies, a bad one is passed over and marked as corrupt.
 
+use std::ops::Range;
+
 use bytes::Bytes;
+use millrace_api::id::StreamId;
+use millrace_api::position::SeqNum;
 use millrace_server_base::config::EXPRESS_ZONES;
-use millrace_wal::{FormatError, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{FormatError, FrameHeader, FrameKind, ReadRange, StoreError, ZoneStore};
 
 /// Copies that are read before the last one is believed to be no worse than the others. A store with one copy is asked
 /// as often: the bytes may have gone bad on their way.
-const COPIES_READ: usize = EXPRESS_ZONES;
+pub(crate) const COPIES_READ: usize = EXPRESS_ZONES;
 
 /// Reads a range of an object and returns what `check` makes of it, for the first copy that passes. If none does,
 /// returns why the last one fails. `None` if there is no such object.
@@ -27,6 +31,29 @@ pub async fn read_checked<T>(
             checked => return Ok(Some(checked)),
         }
     }
+}
+
+/// Checks that a frame is the one that belongs next in a run of `stream`, of which the records `rest` are left. Its CRCs
+/// cannot tell: they also hold for a frame that was read from the wrong place.
+pub(crate) fn check_place(
+    header: &FrameHeader,
+    stream: StreamId,
+    rest: Range<SeqNum>,
+    is_last: bool,
+) -> Result<(), FormatError> {
+    let belongs = header.kind == FrameKind::Records
+        && header.stream == stream
+        && header.first_seq == rest.start
+        && header.record_count > 0
+        && if is_last {
+            header.end_seq() == rest.end
+        } else {
+            header.end_seq() < rest.end
+        };
+    if !belongs {
+        return Err(FormatError::Mismatch { what: "frame header" });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use tokio::time::timeout;
 
 use super::read::{Depth, NoAnswer, ReadError, SlotContent};
 use super::{Wal, WalOptions, ZoneState};
-use crate::format::{CHUNK_HEADER_LEN, ChunkHeader, ChunkId, decode_chunk, decode_header};
+use crate::format::{CHUNK_HEADER_LEN, ChunkHeader, ChunkId, FormatError, decode_chunk, decode_header};
 use crate::zone::{CreateOutcome, Payload, ReadRange, StoreError};
 
 /// What came of repairing one chunk in one zone.
@@ -124,7 +124,7 @@ impl Wal {
 
     async fn whole(&self, zone: &ZoneState, id: ChunkId) -> Result<Option<(Payload, ChunkHeader)>, NoAnswer> {
         // Bad copies are counted and logged there.
-        let SlotContent::Chunk(_) = self.inner.look(zone, id, Depth::Footer).await? else {
+        let SlotContent::Chunk(found) = self.inner.look(zone, id, Depth::Footer).await? else {
             return Ok(None);
         };
         let bytes = self
@@ -133,6 +133,10 @@ impl Wal {
             .await?;
         let Some(bytes) = bytes else { return Ok(None) };
         let chunk = decode_chunk(bytes.clone())?;
+        // Only the first read was checked against the key.
+        if *chunk.meta() != found.index.meta {
+            return Err(FormatError::Mismatch { what: "key" }.into());
+        }
         Ok(Some((Payload::from(bytes), chunk.header)))
     }
 }
@@ -146,7 +150,7 @@ mod tests {
 
     use super::super::tests::{Cell, batch};
     use super::*;
-    use crate::fault::Cut;
+    use crate::fault::{Cut, Fault, Rule};
     use crate::format::{Chunk, ChunkKind, ChunkMeta};
     use crate::zone::ZoneStore;
 
@@ -201,6 +205,29 @@ mod tests {
         }
         assert_eq!(unlisted(0, 8, 100).await, (vec![], None));
         assert_eq!(cell.wal.repair(id(9), 2).await, Ok(Repaired::NoSource));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_returns_another_chunk_is_no_source() {
+        let cell = cell().await;
+        let read = async |zone: usize, slot| {
+            cell.memory[zone]
+                .get(&id(slot).key(), ReadRange::Full)
+                .await
+                .unwrap()
+        };
+        let each = Duration::from_secs(1);
+        cell.faults[0].add(Rule::new(Fault::Delay {
+            least: each,
+            most: each,
+        }));
+        // Between the read of the footer and that of the whole chunk.
+        let swap = async {
+            tokio::time::sleep(each * 3 / 2).await;
+            cell.memory[0].overwrite(&id(3).key(), read(0, 4).await.unwrap());
+        };
+        tokio::join!(cell.wal.repair(id(3), 2), swap).0.unwrap();
+        assert_eq!(read(2, 3).await, read(1, 3).await);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,9 +1,13 @@
 use std::sync::Arc;
 
+use millrace_api::id::{FlushSeq, StreamId};
 use millrace_metadata::command::{DropSegments, ForgetObjects};
 use millrace_server_base::env::Env;
+use millrace_server_segments::SegmentTarget;
+use millrace_server_segments::compactor::{Compactor, MergeName};
 use millrace_server_stores::fixture::{Fixture, STREAM};
 use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
+use millrace_wal::probe::check_object;
 use millrace_wal::{MemoryStore, ZoneStore};
 
 use super::*;
@@ -158,4 +162,97 @@ async fn a_bad_read_is_repeated() {
     it.fixture.cell.segments = Arc::new(FaultStore::new(it.fixture.store.clone(), faults.clone()));
     assert_eq!(it.first_round().await.unwrap(), Ids::new());
     assert_eq!((it.copied(), faults.calls()), (1, 3));
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Harm {
+    None,
+    FlippedBit,
+    Truncated,
+    /// Every checksum holds, but each stream's place has the other's records.
+    SwappedRuns,
+    OtherObject,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum CopyPath {
+    Compaction,
+    Erasure,
+    Backup,
+    /// The check of repairs, `storage verify --repair`, restores and recoveries.
+    Probe,
+}
+
+/// Whether the copier accepts an object with records of two streams.
+async fn is_copied(copier: CopyPath, harm: Harm) -> bool {
+    let it = Copying::new().await;
+    let (fixture, state) = (&it.fixture, it.fixture.cell.meta.state());
+    let streams = fixture.create_streams(1..5, Default::default()).await;
+    let object = fixture.flush_one_record_each(&streams[..2]).await;
+    let other = fixture.flush_one_record_each(&streams[2..]).await;
+    fixture.put(other.id, other.payload.to_bytes()).await;
+    let mut bytes = object.payload.to_bytes().to_vec();
+    let [first, second] = [0, 1].map(|run| object.runs[run].place);
+    match harm {
+        Harm::None => {}
+        Harm::FlippedBit => bytes[first.index_offset() as usize - 1] ^= 1,
+        Harm::Truncated => bytes.truncate(second.index_offset() as usize - 1),
+        Harm::SwappedRuns => {
+            bytes[first.offset as usize..second.end() as usize].rotate_left(first.bytes() as usize)
+        }
+        Harm::OtherObject => bytes = other.payload.to_bytes().to_vec(),
+    }
+    fixture.put(object.id, bytes.clone()).await;
+    let compactor = Compactor {
+        env: Env::system(),
+        meta: fixture.cell.meta.clone(),
+        to: SegmentTarget {
+            store: fixture.store.clone(),
+            object_bytes: 1 << 20,
+            space: Default::default(),
+        },
+        cache: fixture.chains().cache,
+        small_bytes: 1 << 20,
+    };
+    let name = MergeName {
+        channel: object.id.channel,
+        epoch: object.id.epoch,
+        seq: FlushSeq(1),
+        attempt: 0,
+        read_at_ms: None,
+    };
+    let segment = |stream: &StreamId| state.chain(*stream, 0, 1).unwrap()[0].segment().unwrap().clone();
+    let mut segments = streams[..2].iter().map(segment).collect();
+    // Only the upload matters here, not the commit.
+    match copier {
+        CopyPath::Compaction => drop(compactor.merge(name, &[object.id]).await),
+        CopyPath::Erasure => drop(compactor.rewrite(name, &mut segments, &Default::default()).await),
+        CopyPath::Backup => return it.first_round().await.is_ok(),
+        CopyPath::Probe => return check_object(object.id, &bytes.into()).is_ok(),
+    }
+    fixture.keys().await.len() > 2
+}
+
+#[tokio::test]
+async fn no_copier_accepts_an_object_that_a_reader_refuses() {
+    let mut wrong = Vec::new();
+    for copier in [
+        CopyPath::Compaction,
+        CopyPath::Erasure,
+        CopyPath::Backup,
+        CopyPath::Probe,
+    ] {
+        for harm in [
+            Harm::None,
+            Harm::FlippedBit,
+            Harm::Truncated,
+            Harm::SwappedRuns,
+            Harm::OtherObject,
+        ] {
+            if is_copied(copier, harm).await != (harm == Harm::None) {
+                wrong.push((copier, harm));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:?}");
 }

@@ -11,6 +11,7 @@ use millrace_wal::ZoneStore;
 use super::stats::CacheStats;
 use super::store::GuardedStore;
 use super::{PageError, page_range};
+use crate::checked::COPIES_READ;
 
 /// Who had a page, in the order in which they are asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,22 +67,26 @@ impl FromStore {
         }
     }
 
-    /// The whole range, in pieces of a page's size.
+    /// The whole range, in pieces of a page's size. A short copy is read again, from another store if there are several.
     pub(super) async fn get(
         &self,
         object: SegmentObjectId,
         range: Range<u64>,
     ) -> Result<Vec<Bytes>, PageError> {
-        let fetched = self.store.get(&object.to_string(), range.clone()).await?;
-        let fetched = fetched.ok_or(PageError::Gone(object))?;
-        let len: u64 = fetched.iter().map(|page| page.len() as u64).sum();
-        if len != range.end - range.start {
-            let end = range.start + len;
-            return Err(PageError::Short { object, end });
+        let (key, mut end) = (object.to_string(), range.start);
+        for _ in 0..COPIES_READ {
+            let fetched = self.store.get(&key, range.clone()).await?;
+            let fetched = fetched.ok_or(PageError::Gone(object))?;
+            let len: u64 = fetched.iter().map(|page| page.len() as u64).sum();
+            end = range.start + len;
+            if end == range.end {
+                self.stats.downloads.inc();
+                self.stats.downloaded_bytes.inc_by(len);
+                return Ok(fetched);
+            }
+            self.store.mark_corrupt(&key);
         }
-        self.stats.downloads.inc();
-        self.stats.downloaded_bytes.inc_by(len);
-        Ok(fetched)
+        Err(PageError::Short { object, end })
     }
 }
 

@@ -58,6 +58,11 @@ impl GuardedStore {
         result
     }
 
+    /// See [`ZoneStore::mark_corrupt`].
+    pub(super) fn mark_corrupt(&self, key: &str) {
+        self.store.mark_corrupt(key);
+    }
+
     /// Makes the request. If it is slow, makes it a second time and takes the first answer.
     async fn hedged(&self, key: &str, range: Range<u64>) -> Result<Option<Vec<Bytes>>, StoreError> {
         let began = Instant::now();

@@ -123,6 +123,8 @@ async fn an_object_that_is_gone_is_gone_at_once_and_may_come_again() {
     let short = cache.pages(object_id(2), 100, 0..1).await;
     let (object, end) = (object_id(2), 99);
     assert_eq!(short, Err(PageError::Short { object, end }));
+    let marks = store.marks.load(std::sync::atomic::Ordering::Relaxed);
+    assert_eq!((store.requests(), marks), (2 + 3, 3), "every copy is tried");
     assert!(cache.pages(object_id(2), 99, 0..1).await.is_ok());
 }
 

@@ -15,7 +15,7 @@ use millrace_wal::{FormatError, Frame, FrameHeader, ReadRange, StoreError, ZoneS
 
 use super::choose::JOINED_RUNS_MAX;
 use super::{Compactor, MergeError};
-use crate::checked::read_checked;
+use crate::checked::{check_place, read_checked};
 
 /// Reads under way at a time.
 const READS: usize = 4;
@@ -190,7 +190,7 @@ impl Compactor {
                 };
                 let damaged = |records| self.log_damage(segment, records);
                 let trim = trims.get(&segment.stream).copied();
-                Ok(((object, place.offset), frames(run, trim, damaged)?))
+                Ok(((object, place.offset), frames(segment, run, trim, damaged)?))
             });
             runs.collect::<Result<Vec<_>, _>>()
         };
@@ -304,14 +304,19 @@ fn end_of(segment: &SegmentRecord) -> u64 {
 
 /// The checked frames of a run that end above `trim`. `damaged` gets the records of a bad frame, if its header is intact.
 fn frames(
+    segment: &SegmentRecord,
     mut bytes: Bytes,
     trim: Option<SeqNum>,
     damaged: impl Fn(Option<Range<SeqNum>>),
 ) -> Result<Vec<Frame>, FormatError> {
-    let mut frames = Vec::new();
+    let (mut frames, place) = (Vec::new(), &segment.row.place);
+    let mut rest = place.first_seq..place.end_seq;
     while !bytes.is_empty() {
         let header = FrameHeader::decode(&bytes).inspect_err(|_| damaged(None))?;
         let len = header.frame_len() as usize;
+        check_place(&header, segment.stream, rest.clone(), len >= bytes.len())
+            .inspect_err(|_| damaged(None))?;
+        rest.start = header.end_seq();
         if trim.is_none_or(|it| it < header.end_seq()) || len > bytes.len() {
             let records = header.first_seq..header.end_seq();
             frames.push(Frame::decode(&bytes).inspect_err(|_| damaged(Some(records)))?);

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use millrace_api::position::SeqNum;
-use millrace_wal::{FRAME_HEADER_LEN, FormatError, Frame, FrameHeader, FrameKind};
+use millrace_wal::{FRAME_HEADER_LEN, FormatError, Frame, FrameHeader};
 
 use super::plan::Unit;
 use super::{SegmentRange, SegmentRef};
+use crate::checked::check_place;
 
 /// Cuts frames out of adjacent bytes. Checks the CRCs of each frame, and that it is the one that belongs there.
 pub(super) struct Assembler {
@@ -187,18 +188,12 @@ impl Cursor {
     fn pass(&mut self, header: &FrameHeader, range: &SegmentRange) -> Result<(), FormatError> {
         let (end_seq, end) = (header.end_seq(), self.offset + header.frame_len());
         let is_last = end == self.segment.place.index_offset();
-        let belongs = header.kind == FrameKind::Records
-            && header.stream == range.stream
-            && header.first_seq == self.first_seq
-            && header.record_count > 0
-            && if is_last {
-                end_seq == self.segment.place.end_seq
-            } else {
-                end_seq < self.segment.place.end_seq
-            };
-        if !belongs {
-            return Err(FormatError::Mismatch { what: "frame header" });
-        }
+        check_place(
+            header,
+            range.stream,
+            self.first_seq..self.segment.place.end_seq,
+            is_last,
+        )?;
         self.first_seq = end_seq;
         self.offset = end;
         Ok(())

@@ -382,7 +382,7 @@ async fn only_the_store_can_say_that_an_object_is_absent_or_short() {
             end: 99
         })
     );
-    assert_eq!(cell.store.requests(), 4);
+    assert_eq!(cell.store.requests(), 2 + 2 * 3, "each node tries every copy");
     assert_eq!(cell.sum(|stats| &stats.zone_distrusted), 0);
 }
 
