@@ -170,7 +170,7 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                     millrace_relay::spawn(response::answer(routes, peer, request, respond, counted));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
-                Poll::Pending if window.adjust(connection, bodies, meter.total()) => {}
+                Poll::Pending if window.adjust(connection, bodies) => {}
                 Poll::Pending if meter.is_round_over() && bodies.compact(cx) => meter.next_round(),
                 Poll::Pending => {
                     bodies.set_received(meter.total());

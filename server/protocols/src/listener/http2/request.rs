@@ -84,13 +84,6 @@ impl Bodies {
             .count()
     }
 
-    /// h2 holds back an update of less than half a window, and does not look again when the window shrinks.
-    pub(super) fn send_window_updates(&self) {
-        for inbox in self.inboxes.iter().filter_map(Weak::upgrade) {
-            let _ = inbox.lock().stream.flow_control().release_capacity(0);
-        }
-    }
-
     /// Tells the handlers how many bytes the connection has read so far.
     pub(super) fn set_received(&self, bytes: usize) {
         self.backlog.received.store(bytes, Relaxed);

@@ -253,6 +253,20 @@ async fn small_frames_that_arrive_together_are_joined_in_order() {
     }
 }
 
+/// Some load balancers send one. h2 closes a connection at the 101st that it counts.
+#[tokio::test(start_paused = true)]
+async fn an_empty_frame_after_each_body_does_not_end_the_connection() {
+    let mut client = connect().await;
+    client.go.cancel();
+    for _ in 0..150 {
+        let (response, mut stream) = client.post("/echo");
+        for (frame, is_last) in [("a", false), ("", false), ("", true)] {
+            stream.send_data(frame.into(), is_last).unwrap();
+        }
+        assert_eq!(body_of(response).await, b"a");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn unread_bodies_give_their_part_of_the_connection_window_back() {
     let mut client = connect().await;

@@ -29,8 +29,6 @@ pub(super) struct Windows {
     connection: u32,
     /// What the client was told last.
     told: u32,
-    /// Bytes that the connection had read at the last look.
-    read: usize,
     /// Set while it has to be narrower, and until when.
     narrowed: Option<(u32, Instant)>,
 }
@@ -42,27 +40,21 @@ impl Windows {
             in_flight,
             connection: in_flight,
             told: usual,
-            read: 0,
             narrowed: None,
         }
     }
 
-    /// Returns whether the connection has something new to send. It has `read` so many bytes so far.
+    /// Returns whether the connection has something new to send.
     pub fn adjust<T: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         connection: &mut Connection<T, Outgoing>,
         bodies: &Bodies,
-        read: usize,
     ) -> bool {
         if bodies.take_shortage() {
             let each = self.in_flight.min(NARROWED_BYTES_MAX) / bodies.count().next_power_of_two() as u32;
             self.narrowed = Some((each.min(self.usual), Instant::now() + NARROWED_FOR));
         }
         self.narrowed.take_if(|(_, until)| *until <= Instant::now());
-        // The client's confirmation may have come. This wakes the connection, so it must not happen at every poll.
-        if std::mem::replace(&mut self.read, read) != read && self.told < self.usual {
-            bodies.send_window_updates();
-        }
         let wanted = self.narrowed.map_or(self.usual, |(window, _)| window);
         // It fails until the client has confirmed the last change.
         let is_changed = wanted != self.told && connection.set_initial_window_size(wanted).is_ok();
