@@ -98,6 +98,8 @@ async fn a_node_that_waits_for_its_peer_is_alive_and_holds_requests_until_it_ser
     eventually("the node is alive", async || api.is_ok("/livez").await).await;
     let basin = client().basin("early-basin").unwrap();
     let mut held = Box::pin(basin.create(Default::default()));
+    let abandoned = http.put(format!("{url}/v1/basins/abandoned-basin"));
+    abandoned.timeout(A_WHILE / 2).send().await.unwrap_err();
     timeout(A_WHILE, &mut held).await.unwrap_err();
     let channel = Endpoint::from_shared(url.clone())
         .unwrap()
@@ -125,6 +127,7 @@ async fn a_node_that_waits_for_its_peer_is_alive_and_holds_requests_until_it_ser
         Err(error) if !error.may_have_happened() && began.elapsed() > 20 * A_WHILE => {}
         held => drop(held.unwrap()),
     }
+    assert_eq!(api.get("/v1/basins/abandoned-basin").await.unwrap().0, 404);
 
     // The cluster port closes connections that make no call.
     let (mut silent, mut greeting) = (connect(addr(2)).await, connect(addr(2)).await);

@@ -1,7 +1,7 @@
 //! Notices that an HTTP/1.1 client has closed its side while hyper does not read.
 //!
 //! hyper either ends every request then or none. None may end, because a client may close its side and wait for the
-//! answer. A read session uses the news to [`probe`](super::probe) its client, and a claim ends.
+//! answer. A read session uses the news to [`probe`](super::probe) its client, and a claim or a held change ends.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -116,8 +116,8 @@ struct Connection<T> {
 /// What a connection and its read session tell each other.
 #[derive(Default)]
 struct Reader {
-    /// The latest request is for a read session, or is a claim.
-    is_in_session: AtomicBool,
+    /// The latest request is for a read session, is a claim, or is a change that is held.
+    is_watched: AtomicBool,
     /// The client has closed its side.
     has_closed: Arc<AtomicBool>,
     /// A response that has left hyper.
@@ -188,7 +188,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
 
     /// A reader that closes its side may have left. Its session must not count until a heartbeat fails.
     fn watch_reader(&self, cx: &mut Context<'_>) {
-        if self.reader.is_in_session.load(Ordering::Relaxed)
+        if self.reader.is_watched.load(Ordering::Relaxed)
             && !self.reader.has_closed.load(Ordering::Relaxed)
             && self.peer.activity().requests > 0
             && self.hangup.poll(cx).is_ready()
@@ -260,9 +260,12 @@ fn answer(
     let has_chunks = request.version() != Version::HTTP_10;
     let is_read = is_read_session(&request);
     let is_claim = crate::http::is_claim(request.method(), request.uri().path());
-    reader.is_in_session.store(is_read || is_claim, Ordering::Relaxed);
+    let is_held_change = routes.is_holding() && !request.method().is_safe();
+    reader
+        .is_watched
+        .store(is_read || is_claim || is_held_change, Ordering::Relaxed);
     let claimant = is_claim.then(|| ClientClose(reader.has_closed.clone()));
-    if is_read {
+    if is_read || is_held_change {
         request
             .extensions_mut()
             .insert(ClientClose(reader.has_closed.clone()));

@@ -1,15 +1,20 @@
 //! The router of a port. It can be replaced once, also for the connections that are open, and requests can wait for that.
+//!
+//! A change whose client leaves while it waits is not applied, because that client may have sent it again. In HTTP/2, the
+//! reset of its stream drops it.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::response::Response;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
 use http::HeaderMap;
+use http_body_util::BodyExt;
 use millrace_server_base::memory::{Budget, Lease, extra_head_bytes};
 use millrace_server_service::clusters::PEER_PATH;
 use millrace_server_service::context::RequestContext;
@@ -19,8 +24,9 @@ use tower::Service;
 
 use crate::http::Shortcut;
 use crate::web::PROBES;
+use crate::web::client_close::ClientClose;
 
-/// The state of a request that waits. Its body stays in its connection, which pauses.
+/// The state of a request that waits, without its body.
 const HELD_REQUEST_BYTES: usize = 8 << 10;
 
 /// Lets requests wait for the second router. The first one answers health checks, and what cannot wait any longer.
@@ -78,6 +84,10 @@ impl Routes {
         self.0.hold.as_ref().inspect(|it| it.ended.cancel());
     }
 
+    pub(super) fn is_holding(&self) -> bool {
+        self.0.hold.is_some() && self.0.second.get().is_none()
+    }
+
     /// Whether the request has the valid credential of another cluster of the account.
     pub(super) fn is_from_cluster(&self, headers: &HeaderMap) -> bool {
         matches!(self.0.second.get(), Some((_, Some(shortcut))) if shortcut.is_from_cluster(headers))
@@ -93,10 +103,19 @@ impl Routes {
             self.clone(),
             timeout_at(hold.until, hold.ended.clone().cancelled_owned()),
         );
+        let close = request.extensions().get::<ClientClose>().cloned();
         Box::pin(async move {
-            let _ = ended.await;
-            drop(lease);
-            routes.call_now(request).await
+            let Some(close) = close.filter(|_| !request.method().is_safe()) else {
+                let _ = ended.await;
+                drop(lease);
+                return routes.call_now(request).await;
+            };
+            let (parts, body) = request.into_parts();
+            match hold_change(body, lease, &close, ended).await {
+                Some(body) => routes.call_now(Request::from_parts(parts, body)).await,
+                // A client that has only closed its side learns that nothing was applied.
+                None => route(&routes.0.first, Request::from_parts(parts, Body::empty())).await,
+            }
         })
     }
 
@@ -105,21 +124,79 @@ impl Routes {
             Some((router, shortcut)) => (router, shortcut.as_ref()),
             None => (&self.0.first, None),
         };
-        shortcut.and_then(|it| it.take(&mut request)).unwrap_or_else(|| {
-            // A router is always ready.
-            let routed = router.clone().call(request);
-            Box::pin(routed.map(|Ok(response): Result<_, Infallible>| response))
-        })
+        let taken = shortcut.and_then(|it| it.take(&mut request));
+        taken.unwrap_or_else(|| route(router, request))
+    }
+}
+
+fn route(router: &Router, request: Request) -> BoxFuture<'static, Response> {
+    // A router is always ready.
+    let routed = router.clone().call(request);
+    Box::pin(routed.map(|Ok(response): Result<_, Infallible>| response))
+}
+
+/// Waits for `ended` and returns the whole body, unless the HTTP/1 client closes its side or the lease cannot grow.
+///
+/// It reads the body meanwhile, because the end of a connection shows only after all that was sent before it.
+async fn hold_change(
+    mut body: Body,
+    mut lease: Lease,
+    close: &ClientClose,
+    ended: impl Future,
+) -> Option<Body> {
+    let (head_bytes, mut read, mut is_whole) = (lease.bytes(), Vec::new(), body.is_end_stream());
+    let mut ended = std::pin::pin!(ended);
+    loop {
+        let frame = tokio::select! {
+            biased;
+            () = close.wait() => return None,
+            _ = &mut ended => break,
+            frame = body.frame(), if !is_whole => frame.transpose().ok()?,
+        };
+        is_whole = frame.is_none() || body.is_end_stream();
+        if let Some(data) = frame.as_ref().and_then(|it| it.data_ref()) {
+            read.extend_from_slice(data);
+            if !lease.try_grow(head_bytes + read.capacity()) {
+                return None;
+            }
+        }
+    }
+    if read.is_empty() && !is_whole {
+        return Some(body);
+    }
+    let read = Bytes::from_owner(Counted {
+        bytes: read,
+        _lease: lease,
+    });
+    Some(if is_whole {
+        read.into()
+    } else {
+        Body::from_stream(stream::iter([Ok(read)]).chain(body.into_data_stream()))
+    })
+}
+
+/// Bytes that keep their lease until the handler has dropped them.
+struct Counted {
+    bytes: Vec<u8>,
+    _lease: Lease,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
     use futures::poll;
     use http::StatusCode;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::time::sleep;
 
     use super::*;
+    use crate::listener::http1;
+    use crate::listener::peer::Peer;
 
     const TIME: Duration = Duration::from_secs(15);
 
@@ -151,6 +228,55 @@ mod tests {
             (first.await, second.await, began.elapsed()),
             (200, 200, Duration::ZERO)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_held_http_1_change_is_applied_only_if_its_client_stays() {
+        const SECOND: Duration = Duration::from_secs(1);
+        // Bytes of the body that are sent during the hold and after it.
+        for (method, early, late, leaves, status) in [
+            ("POST", 10, 0, true, 502),
+            ("POST", 300_000, 0, true, 502),
+            ("POST", 10, 10, true, 502),
+            ("DELETE", 0, 0, true, 502),
+            ("GET", 0, 0, true, 200),
+            ("POST", 300_000, 0, false, 200),
+            ("POST", 10, 10, false, 200),
+            ("POST", 0, 10, false, 200),
+            ("DELETE", 0, 0, false, 200),
+            // More than the budget.
+            ("POST", 1_500_000, 0, false, 502),
+        ] {
+            let (routes, (mut client, server)) = (holding(128), duplex(2 << 20));
+            tokio::spawn(http1::serve(server, routes.clone(), Peer::alone(), 2 * TIME));
+            let length = early + late;
+            let head =
+                format!("{method} / HTTP/1.1\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n");
+            client
+                .write_all((head + &"x".repeat(early)).as_bytes())
+                .await
+                .unwrap();
+            sleep(SECOND).await;
+            if leaves {
+                client.shutdown().await.unwrap();
+            }
+            sleep(SECOND).await;
+            routes.replace(
+                Router::new().fallback(async |body: Bytes| body.len().to_string()),
+                None,
+            );
+            sleep(SECOND).await;
+            if !leaves && late > 0 {
+                client.write_all("x".repeat(late).as_bytes()).await.unwrap();
+            }
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            assert!(
+                response.starts_with(&format!("HTTP/1.1 {status}"))
+                    && (status != 200 || response.ends_with(&format!("\n{length}"))),
+                "{method} {early} {late} {leaves}: {response}"
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

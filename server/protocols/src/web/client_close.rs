@@ -1,4 +1,4 @@
-//! Tells the handler of a live read that its HTTP/1 client has closed its side, and so has probably left.
+//! Tells a live read or a held request that its HTTP/1 client has closed its side, and so has probably left.
 
 use std::future::poll_fn;
 use std::sync::Arc;
