@@ -173,6 +173,8 @@ async fn a_catch_up_read_that_a_proxy_ends_early_fails() {
     let read = async |query| {
         let response = http_client::new()
             .get(format!("{url}{query}"))
+            // As a client without a proxy, whose response has no length.
+            .header("connection", "keep-alive")
             .bearer_auth(ROOT)
             .send()
             .await?;

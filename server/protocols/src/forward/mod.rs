@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
 use self::upload::Upload;
-use crate::http::durable::gzip;
+use crate::http::durable::{self, gzip};
 use crate::intake::{BodyBudget, Intake};
 
 const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
@@ -89,6 +89,9 @@ pub(crate) struct Envelope {
     /// See [`hide_encoding`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_gzip: bool,
+    /// See [`durable::is_direct`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_direct: bool,
     /// See [`RequestContext::must_not_wait`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     must_not_wait: bool,
@@ -307,6 +310,7 @@ async fn send_once(
         is_http_10: parts.version == Version::HTTP_10,
         wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),
         accepts_gzip: shape.framing == Some(Framing::Content) && gzip::is_accepted(&parts),
+        is_direct: shape.framing == Some(Framing::Content) && durable::is_direct(&parts),
         must_not_wait,
         returned_lease,
     };

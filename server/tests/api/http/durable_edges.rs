@@ -49,13 +49,13 @@ async fn a_read_of_several_pages_has_a_length_where_a_proxy_could_hide_a_cut() {
             "{name}"
         );
         assert!(reply.body == *body, "{name}");
-        let proxied = Reply::of(
-            api.client
-                .get(url(&api, name))
-                .header("x-forwarded-for", "192.0.2.1"),
-        )
-        .await;
-        assert_eq!(proxied.header("content-length").is_some(), name != "json");
+        let (kept, forwarded) = (("connection", "keep-alive"), ("x-forwarded-for", "192.0.2.1"));
+        // HAProxy adds no header by default.
+        for (headers, is_direct) in [(&[][..], false), (&[kept, forwarded], false), (&[kept], true)] {
+            let reply = send(&api, &format!("GET {name}"), headers, "").await;
+            let has_length = reply.header("content-length").is_some();
+            assert_eq!(has_length, name != "json" && !is_direct, "{name} {headers:?}");
+        }
     }
 }
 

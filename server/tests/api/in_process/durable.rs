@@ -327,10 +327,11 @@ async fn a_catch_up_read_lets_other_tasks_run_between_its_pages() {
     let node = Running::start(dir.path(), |_| {}).await;
     let mut client = env().network.connect(&node.http.to_string()).await.unwrap();
     let request = format!(
-        "GET /b/{}/v1/stream/s HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n",
+        "GET /b/{}/v1/stream/s HTTP/1.1\r\nhost: {}\r\nconnection: keep-alive\r\n\r\n",
         node.basin, node.http
     );
     client.write_all(request.as_bytes()).await.unwrap();
+    client.shutdown().await.unwrap();
     let (mut buffer, mut reads) = (vec![0; 1 << 20], 0_u64);
     while client.read(&mut buffer).await.unwrap() > 0 {
         reads += 1;

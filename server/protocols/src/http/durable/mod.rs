@@ -25,7 +25,7 @@ use millrace_server_service::operations::durable::DurableError;
 use percent_encoding::percent_decode_str;
 
 pub(crate) use self::headers::EXPOSED_HEADERS;
-pub(crate) use self::read::asks_for_events;
+pub(crate) use self::read::{asks_for_events, is_direct};
 use super::{App, Call, basin, links};
 use crate::web::failure::Failure;
 use crate::web::{cors, reply};

@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use super::gzip::{self, COMPRESS_ABOVE, Gzip};
 use super::headers::{self, set};
 use super::{StreamRequest, sse};
+use crate::forward::Envelope;
 use crate::revocable::revocable;
 use crate::web::client_close::ClientClose;
 use crate::web::failure::Failure;
@@ -193,7 +194,18 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
 /// In HTTP/1.0 only a TCP reset shows a cut, and relays such as Docker's port proxy do not pass that on. HAProxy 2.6 ends
 /// an HTTP/2 client's response normally, which only the parser of a JSON array notices.
 fn may_hide_a_cut(request: &Parts, is_json: bool) -> bool {
-    request.version == Version::HTTP_10 || (!is_json && request.headers.contains_key("x-forwarded-for"))
+    request.version == Version::HTTP_10 || !(is_json || is_direct(request))
+}
+
+/// Whether the request is known not to come from HAProxy, which by default adds no header of its own. But it never sends
+/// `Connection: keep-alive` in HTTP/1.1, as browsers and the npm and Python clients do.
+pub(crate) fn is_direct(request: &Parts) -> bool {
+    if let Some(envelope) = request.extensions.get::<Envelope>() {
+        return envelope.is_direct;
+    }
+    let connection = request.headers.get(header::CONNECTION);
+    connection.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"keep-alive"))
+        && !request.headers.contains_key("x-forwarded-for")
 }
 
 enum Measured {
