@@ -24,7 +24,8 @@ COPY --from=root --chown=0:0 / /
 COPY --from=root --chown=65532:65532 /var/empty /data
 COPY --from=root --chown=65532:65532 /var/empty /streams
 ENV PATH=/usr/local/bin
-# Makes `dev` and a plain `server` default to 0.0.0.0:8080. MILLRACE_HTTP_ADDR would override a settings file.
+# Makes `dev` and a plain `server` default to 0.0.0.0:8080, where a new cluster needs a choice of `auth`.
+# MILLRACE_HTTP_ADDR would override a settings file.
 ENV MILLRACE_CONTAINER=1
 # The user and working directory of the `s2 lite` image.
 USER 65532:65532

@@ -66,13 +66,6 @@ pub fn cat(file: &Path) -> String {
     }
 }
 
-/// For a node without tokens whose CORS allows any origin.
-pub fn print_open_access() {
-    output::announce(
-        "Any program or web page that reaches this address has full access; see --auth and --cors-origins.",
-    );
-}
-
 /// The directory of this program, unless the shell finds it by name.
 fn directory_missing_from_path() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;

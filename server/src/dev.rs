@@ -15,9 +15,10 @@ use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
 use millrace_server_base::cgroup;
 use millrace_server_node::config::{
-    AuthMode, Cors, DATA_DIR_DEFAULT, FinalizeAfter, HTTP_ADDR_DEFAULT, MemoryLimit, MetadataMode, Settings,
+    AuthMode, DATA_DIR_DEFAULT, FinalizeAfter, HTTP_ADDR_DEFAULT, MemoryLimit, MetadataMode, Settings,
     TlsConfig, parse_addr, parse_memory,
 };
+use millrace_server_node::node::AccessError;
 
 use crate::serve::{self, Mode};
 use crate::{banner, container, dev_cluster, dev_locations, memory};
@@ -63,7 +64,9 @@ pub struct DevArgs {
     #[arg(long, conflicts_with_all = ["data_dir", "store", "nodes"])]
     ephemeral: bool,
 
-    /// Client authentication mode [default: none]
+    /// Client authentication mode [default: tokens if the data has required them, otherwise none]
+    ///
+    /// Must be set to create a cluster on an --http-addr other than loopback.
     #[arg(long, value_name = "MODE")]
     auth: Option<AuthMode>,
 
@@ -99,8 +102,8 @@ struct BrowserArgs {
     #[arg(long, value_name = "DOMAIN")]
     basin_domain: Option<String>,
 
-    /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
-    /// without credentials]
+    /// Comma-separated origins that may call the API from a browser, or `*` for any [default: loopback
+    /// origins; with tokens, any]
     ///
     /// Example: https://app.example,http://localhost:3000. The listed origins may send cookies and other
     /// credentials.
@@ -225,20 +228,16 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
     let (scheme, has_tls) = (serve::scheme(&config.tls), config.tls != TlsConfig::Off);
     let on_disk = config.data_dir.clone();
     let data_dir = on_disk.clone().unwrap_or_else(|| "memory".into());
-    let token_file = config
-        .auth
-        .requires_tokens()
-        .then(|| token_file.unwrap_or_else(|| data_dir.join("root-token")));
+    let token_file = token_file.unwrap_or_else(|| data_dir.join("root-token"));
     let basin_domain = config.basin_domain.clone();
     let console = config.console;
-    let is_open = token_file.is_none() && config.cors == Cors::AnyOrigin;
-    serve::run(config, Mode::Dev, async { Ok(()) }, |addr| {
+    serve::run(config, Mode::Dev, async { Ok(()) }, |node| {
         output::announce(&format!("data in {}", data_dir.display()));
-        let addr = reachable(addr);
+        let addr = reachable(node.http_addr());
         banner::print_examples(
             &format!("{scheme}://{addr}"),
             has_tls,
-            token_file.as_deref(),
+            node.requires_tokens().then_some(token_file.as_path()),
             on_disk.as_deref(),
         );
         if let Some(domain) = basin_domain {
@@ -246,9 +245,6 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
         }
         if console {
             output::announce(&format!("\nConsole: {scheme}://{addr}/console"));
-        }
-        if is_open {
-            banner::print_open_access();
         }
         output::announce("\nPress Ctrl-C to stop the node.");
     })
@@ -260,6 +256,19 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
     let http_addr = args.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
     let mut further = args.browsers.for_server();
     further.push(format!("--default-basin={DEFAULT_BASIN}"));
+    // The nodes refuse this too, but some would then wait for the others.
+    let is_unchosen = args.auth.is_none() && std::env::var_os("MILLRACE_AUTH").is_none_or(|it| it.is_empty());
+    let is_new = |name: String| !data_dir.join(name).join("meta").is_dir();
+    let creates = match &args.locations[..] {
+        [] => is_new("node-1".into()),
+        names => names.iter().any(|name| is_new(format!("location-{name}"))),
+    };
+    if is_unchosen && creates && !http_addr.ip().to_canonical().is_loopback() {
+        return Err(AccessError::Unchosen(http_addr).into());
+    }
+    if args.auth == Some(AuthMode::None) {
+        further.push("--auth=none".to_owned());
+    }
     if args.auth == Some(AuthMode::Tokens) {
         let file = args.root_token_file.as_ref().context(
             "--auth tokens with --nodes or --locations needs --root-token-file: a file with at least 32 random characters",
@@ -330,21 +339,6 @@ mod tests {
                 Cli::try_parse_from(format!("millrace dev {excluded}").split(' ')).is_err(),
                 "{excluded}"
             );
-        }
-    }
-
-    #[test]
-    fn dev_has_each_remedy_of_its_warning() {
-        let warnings = |options: &[&str]| {
-            let Command::Dev(args) = parse(&[&["dev"], options].concat()) else {
-                panic!("not dev")
-            };
-            let config = crate::serve::resolve((*args).into(), super::Mode::Dev).unwrap();
-            millrace_server_node::node::warnings(&config).concat()
-        };
-        assert!(warnings(&[]).ends_with("set cors-origins, no-cors or auth = tokens"));
-        for remedy in ["--cors-origins=https://a.example", "--no-cors", "--auth=tokens"] {
-            assert!(!warnings(&[remedy]).contains("CORS"), "{remedy}");
         }
     }
 }

@@ -84,13 +84,6 @@ pub async fn run(
     if further.iter().any(|argument| argument == "--console=true") {
         output::announce(&format!("Console: http://{}/console\n", reachable(first_http)));
     }
-    if token_file.is_none()
-        && !further
-            .iter()
-            .any(|it| it == "--no-cors" || it.starts_with("--cors-origins="))
-    {
-        banner::print_open_access();
-    }
     if stored.iter().any(|argument| argument == "none") {
         output::announce(
             "All streams are served as Express streams: an append is acknowledged once it is on the disks of \

@@ -135,13 +135,6 @@ async fn join(locations: &[Location], further: &[String], data_dir: &Path) -> an
     if further.iter().any(|it| it == "--console=true") {
         output::announce(&format!("Console: {url}/console\n"));
     }
-    if token_file.is_none()
-        && !further
-            .iter()
-            .any(|it| it == "--no-cors" || it.starts_with("--cors-origins="))
-    {
-        banner::print_open_access();
-    }
     output::announce("The locations are joined. Ctrl-C stops all nodes.");
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! Runs a node in this process, for `millrace dev`, `millrace server` and `millrace lite`.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -12,15 +11,15 @@ use millrace_server_node::config::{
     TracesConfig,
 };
 use millrace_server_node::node::cache::Cache;
-use millrace_server_node::node::{Ended, Node, NodeError};
+use millrace_server_node::node::{AccessError, Ended, Node, NodeError};
 use millrace_server_node::telemetry;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{memory, misplaced, once, open_files, otel, signals, socket_activation};
+use crate::{container, memory, misplaced, once, open_files, otel, signals, socket_activation};
 
-/// The log filter of `millrace dev`, whose banner replaces the warning about CORS.
-pub const DEV_LOG: &str = "warn,openraft=error,millrace_server_node::node::warnings::cors=off";
+/// The log filter of `millrace dev`.
+pub const DEV_LOG: &str = "warn,openraft=error";
 
 /// Time for a start that is interrupted to refuse the requests that it holds.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,6 +50,10 @@ pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
 pub fn resolve(settings: Settings, mode: Mode) -> Result<NodeConfig, ConfigError> {
     let ratio = settings.trace_ratio.unwrap_or(TRACE_RATIO_DEFAULT);
     let mut config = NodeConfig::resolve_within(settings, cgroup::memory_limit())?;
+    // `s2 lite` has an open port.
+    if mode != Mode::Lite {
+        config.require_auth_choice();
+    }
     if config.traces.is_none() && mode != Mode::Dev {
         config.traces = otel::collector().map(|collector| TracesConfig { collector, ratio });
     }
@@ -62,7 +65,7 @@ pub fn run(
     mut config: NodeConfig,
     mode: Mode,
     precondition: impl Future<Output = anyhow::Result<()>>,
-    serving: impl FnOnce(SocketAddr),
+    serving: impl FnOnce(&Node),
 ) -> anyhow::Result<()> {
     if let Some(data_dir) = &config.data_dir {
         misplaced::check_data_dir(data_dir)?;
@@ -95,7 +98,13 @@ pub fn run(
         let interrupt = CancellationToken::new();
         let mut start = Node::start_unless(config, env, interrupt.clone());
         let node = tokio::select! {
-            node = &mut start => node.map_err(start_failure)?,
+            node = &mut start => node.map_err(|error| match error {
+                // With a flag, `server` would listen on loopback.
+                NodeError::Access(AccessError::Unchosen(_)) if mode == Mode::Server && container::is_image() => {
+                    anyhow::anyhow!("{error}. In a container, pass -e MILLRACE_AUTH=tokens or -e MILLRACE_AUTH=none")
+                }
+                error => start_failure(error),
+            })?,
             () = &mut stop => {
                 interrupt.cancel();
                 // Storage that is down can keep a start waiting, and nothing was applied yet.
@@ -111,7 +120,7 @@ pub fn run(
         if !express && mode != Mode::Dev {
             output::announce("Express is not configured; all streams are served as Standard");
         }
-        serving(node.http_addr());
+        serving(&node);
         outcome(node.run(stop).await)
     })
 }

@@ -131,6 +131,11 @@ class Values(Case):
         }.items():
             self.assertEqual(re.findall(r'- "--(.*)"', rendered(template, values)), flags)
 
+        for enabled, mode in {"true": "tokens", "false": "none"}.items():
+            for template, modes in {"nodes": [mode], "frontends": [mode], "workers": [mode], "caches": []}.items():
+                text = rendered(template, f"auth.enabled={enabled}")
+                self.assertEqual(re.findall(r"MILLRACE_AUTH, value: (\w+)", text), modes)
+
         for kind, source in {"Secret": r"secret:\s+secretName", "ConfigMap": r"configMap:\s+name"}.items():
             values = f"settings.location=eu,settings.home-grace=3d,locationCa.existing{kind}=ca,locationCa.key=all.pem"
             for template in ("nodes", "frontends", "workers"):

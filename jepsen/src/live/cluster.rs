@@ -286,7 +286,8 @@ impl Cluster {
     ) -> anyhow::Result<Command> {
         let timeout = humantime::format_duration(self.plan.election_timeout);
         let mut command = self.network.command(place, self.programs.path(release)?);
-        command.arg("server");
+        // A new cluster in network namespaces needs the choice. Earlier releases ignore the variable.
+        command.arg("server").env("MILLRACE_AUTH", "none");
         let data_dir = self.data_dir(node);
         let in_store = self.standalone == Some(Metadata::Store);
         if in_store {

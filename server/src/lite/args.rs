@@ -24,6 +24,8 @@ const LISTED_SETTINGS: [&str; 7] = [
 /// S2LITE_INIT_FILE, SL8_FLUSH_INTERVAL and AWS_* variables. Without --bucket or --local-root, all data is
 /// lost on exit. Refuses to start if it finds data of `s2 lite`, and prints how to copy it.
 ///
+/// Unlike `s2 lite`, it serves only web pages on loopback origins, unless --cors-origins lists others or is `*`.
+///
 /// The settings of `millrace server` can be added as flags, MILLRACE_* variables or a config file, except
 /// for --store and those of a cluster.
 #[derive(Args)]

@@ -16,7 +16,7 @@ mod translate;
 use std::collections::BTreeMap;
 
 use millrace_server_base::cgroup;
-use millrace_server_node::config::{Cors, MemoryLimit, TlsConfig};
+use millrace_server_node::config::{MemoryLimit, TlsConfig};
 
 pub use self::args::LiteArgs;
 use crate::serve::{self, Mode};
@@ -52,9 +52,8 @@ pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
     if let (Some(_), Some(data_dir)) = (&args.local_root, &config.data_dir) {
         misplaced::check_local_root(data_dir)?;
     }
-    if config.cors == Cors::AnyOrigin {
-        config.cors = Cors::Mirror;
-    }
+    // As in `s2 lite`.
+    config.cors.with_credentials = true;
     // Test harnesses wait for this line of `s2 lite` and then send requests, so it is logged only once the node serves.
     let ready = match config.tls {
         TlsConfig::Off => "starting plain http server",
@@ -62,7 +61,7 @@ pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
         TlsConfig::Files { .. } => "starting https server with provided certificate",
     };
     let precondition = existing::refuse(&plan.search, args, &variables);
-    serve::run(config, Mode::Lite, precondition, |addr| {
-        tracing::info!(%addr, "{ready}");
+    serve::run(config, Mode::Lite, precondition, |node| {
+        tracing::info!(addr = %node.http_addr(), "{ready}");
     })
 }

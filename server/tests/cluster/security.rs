@@ -9,6 +9,7 @@ use millrace_metadata::record::Security;
 use millrace_metadata::version::Version;
 use millrace_server_node::config::{AuthMode, FinalizeAfter, Role, Settings};
 use millrace_testkit::http_client;
+use reqwest::Method;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -44,6 +45,22 @@ fn never_finalized(settings: Settings) -> Settings {
 /// The status of a request without a token.
 async fn get(node: SocketAddr, path: &str) -> u16 {
     http_get(node, path, None).await.0
+}
+
+/// Whether the node lets a page of another site call it, and answers under that site's name.
+async fn lets_other_sites_in(node: SocketAddr) -> bool {
+    let request = |method| http_client::new().request(method, format!("http://{node}/v1/basins"));
+    let preflight = request(Method::OPTIONS).header("origin", "https://site.example");
+    let preflight = preflight.send().await.unwrap();
+    let rebound = request(Method::GET)
+        .header("host", "site.example")
+        .bearer_auth(ROOT);
+    let is_served = rebound.send().await.unwrap().status() == 200;
+    assert_eq!(
+        preflight.headers().contains_key("access-control-allow-origin"),
+        is_served
+    );
+    is_served
 }
 
 async fn until_all_answer(cell: &Cell, path: &str, status: u16) {
@@ -131,8 +148,10 @@ async fn a_voter_turns_authentication_on_and_only_an_operator_turns_it_off() {
         .await
         .unwrap();
     assert_eq!(session.status(), 200);
+    assert!(!lets_other_sites_in(cell.http(1)).await);
     restart(&mut cell, 0, strict).await;
     until_all_answer(&cell, "/v1/basins", 401).await;
+    assert!(lets_other_sites_in(cell.http(1)).await);
     let events = timeout(PATIENCE, session.text()).await.expect("it ends").unwrap();
     assert!(events.contains("authentication was turned on"), "{events}");
     eventually("the audit log is on", async || cell.node(1).audit().is_in(AUDIT)).await;
@@ -148,6 +167,7 @@ async fn a_voter_turns_authentication_on_and_only_an_operator_turns_it_off() {
     assert!(applied.status.success(), "{applied:?}");
     until_all_answer(&cell, "/v1/basins", 200).await;
     until_all_answer(&cell, "/metrics", 200).await;
+    assert!(!lets_other_sites_in(cell.http(1)).await);
     eventually("the audit log is off", async || {
         !cell.node(1).audit().is_in(AUDIT)
     })

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::Result;
+use millrace_jepsen::live::ports::Ports;
 use millrace_server_base::env::Env;
 use millrace_testkit::collector::Collector;
 use millrace_testkit::http_client;
@@ -48,7 +49,7 @@ async fn help_and_errors_in_the_settings_show_no_secret() -> Result<()> {
 async fn token_settings_without_auth_start_with_a_warning() -> Result<()> {
     let scratch = Scratch::new("warnings")?;
     let settings = scratch.path().join("millrace.toml");
-    std::fs::write(&settings, "auth-metrics = true")?;
+    std::fs::write(&settings, "auth-metrics = true\ncors-origins = '*'")?;
     let checked = run(&mut check(&settings)).await.assert_ok();
     assert_eq!(checked.stdout, "configuration is valid\n");
 
@@ -58,6 +59,55 @@ async fn token_settings_without_auth_start_with_a_warning() -> Result<()> {
         assert!(said.contains("no effect: auth-metrics"), "{said}");
         assert!(said.contains("any web page"), "{said}");
     }
+    Ok(())
+}
+
+fn only_voter(port: u16) -> String {
+    format!("--node-id=1 --cluster-plain --cluster-addr=127.0.0.1:{port} --peers=1=127.0.0.1:{port}")
+}
+
+#[tokio::test]
+async fn a_new_cluster_that_other_hosts_reach_needs_a_choice_of_auth() -> Result<()> {
+    let (scratch, ports) = (Scratch::new("choice")?, Ports::reserve(1)?);
+    let voter = only_voter(ports[0]);
+    for (name, args) in [("disk", ""), ("store", "--metadata=store"), ("voter", &voter)] {
+        let mut node = Node::local(scratch.path(), name).with(args.split_whitespace());
+        node.http_addr = "0.0.0.0:0".into();
+        // The first refusal must leave nothing that counts as existing data.
+        for _ in 0..2 {
+            let said = node.refusal().await?;
+            assert!(
+                said.contains("--auth tokens") && said.contains("--auth none"),
+                "{said}"
+            );
+        }
+        assert!(!scratch.path().join(format!("{name}-store/meta")).exists());
+        assert!(name != "disk" || !node.data_dir.exists());
+        node.clone().with(["--auth=none"]).start().await?.stop().await?;
+        let said = node.start().await?.stop().await?;
+        assert!(said.contains("anyone who can reach"), "{said}");
+    }
+    for shape in ["--nodes=1", "--nodes=3", "--locations=us,eu"] {
+        let mut dev = millrace(&["dev", shape]);
+        dev.current_dir(scratch.path()).env("MILLRACE_CONTAINER", "1");
+        run(&mut dev).await.assert_fails("--auth none");
+    }
+    let mut image = millrace(&["server"]);
+    image.current_dir(scratch.path()).env("MILLRACE_CONTAINER", "1");
+    run(&mut image).await.assert_fails("-e MILLRACE_AUTH=tokens");
+    assert!(!scratch.path().join("millrace-data").exists());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_standalone_node_keeps_its_tokens_when_it_becomes_a_cluster() -> Result<()> {
+    let (scratch, ports) = (Scratch::new("grown")?, Ports::reserve(1)?);
+    let voter = only_voter(ports[0]);
+    let node = Node::local(scratch.path(), "grown");
+    node.clone().with(["--auth=tokens"]).start().await?.stop().await?;
+    let grown = node.with(voter.split(' ')).start().await?;
+    assert_eq!(grown.api().get("/v1/basins").await.map(|it| it.0), Some(401));
+    grown.stop().await?;
     Ok(())
 }
 

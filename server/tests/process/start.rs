@@ -201,7 +201,7 @@ async fn a_node_that_others_reach_warns_that_it_asks_for_no_tokens() {
         let settings = dir.path().join("millrace.toml");
         let data_dir = dir.path().join("data");
         let lines = format!(
-            "data-dir = '{}'\nhttp-addr = '{addr}'\nlog = 'warn'",
+            "data-dir = '{}'\nhttp-addr = '{addr}'\nauth = 'none'\nlog = 'warn'",
             data_dir.display()
         );
         std::fs::write(&settings, lines).unwrap();

@@ -95,8 +95,10 @@ spec:
         {{- if eq .Values.metadata "store" }}
         - {name: MILLRACE_METADATA, value: store}
         {{- end }}
+        {{- if not $isCache }}
+        - {name: MILLRACE_AUTH, value: {{ ternary "tokens" "none" .Values.auth.enabled }}}
+        {{- end }}
         {{- if $auth }}
-        - {name: MILLRACE_AUTH, value: tokens}
         - {name: MILLRACE_ROOT_TOKEN_FILE, value: /etc/millrace/auth/root-token}
         {{- end }}
         {{- if .Values.tls.existingSecret }}

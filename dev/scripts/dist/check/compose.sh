@@ -45,15 +45,18 @@ serves() {
   eventually podman exec node millrace health
   exercise "$1"
 }
+remedy=$(podman run --rm --timeout 60 "$MILLRACE_IMAGE" 2>&1 || true)
+[[ $remedy == *"-e MILLRACE_AUTH=none"* ]] || die "without a choice of auth, the image said: $remedy"
+open=(-e MILLRACE_AUTH=none)
 echo insecure > .curlrc
-CURL_HOME=$work url=https://127.0.0.1:8080 serves tls 8080 -e MILLRACE_TLS_SELF=true "$MILLRACE_IMAGE"
+CURL_HOME=$work url=https://127.0.0.1:8080 serves tls 8080 "${open[@]}" -e MILLRACE_TLS_SELF=true "$MILLRACE_IMAGE"
 url=http://127.0.0.1:8080
-serves no-arguments 8080 "$MILLRACE_IMAGE"
-echo 'http-addr = "0.0.0.0:7000"' > node.toml
+serves no-arguments 8080 "${open[@]}" "$MILLRACE_IMAGE"
+printf '%s\n' 'http-addr = "0.0.0.0:7000"' 'auth = "none"' > node.toml
 serves address-in-a-file 7000 -v "$work/node.toml:/node.toml" -e MILLRACE_CONFIG=/node.toml "$MILLRACE_IMAGE"
 remedy=$(podman run --rm --timeout 60 "$MILLRACE_IMAGE" lite 2>&1 || true)
 serves lite-with-the-printed-remedy 80 --sysctl "$(grep -o 'net\.ipv4\S*=0' <<< "$remedy")" "$MILLRACE_IMAGE" lite
-serves dev 8080 "$MILLRACE_IMAGE" dev
+serves dev 8080 "$MILLRACE_IMAGE" dev --auth none
 expect "$(eval "$(podman logs node 2>> log | grep '^  .*podman exec')" | tail -n 1)" hello
 clean_up
 

@@ -8,7 +8,6 @@ mod tasks;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use axum::http::HeaderValue;
 use url::Url;
 
 pub use self::cluster::{Balance, BalanceConfig, ClusterConfig, LeaseTiming, Role, TlsFiles};
@@ -144,17 +143,6 @@ impl TrimGrace {
         readers: Duration::ZERO,
         own_batch: Duration::ZERO,
     };
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cors {
-    Off,
-    /// Any, with nothing but what the script itself knows. Cookies, and whatever else the browser adds, stay behind.
-    AnyOrigin,
-    /// Any origin, with credentials, as `s2 lite` allows. Only `millrace lite` uses it.
-    Mirror,
-    /// These alone, also with what the browser knows of its user: a proxy in front may ask for that.
-    Origins(Vec<HeaderValue>),
 }
 
 #[derive(Clone, PartialEq)]

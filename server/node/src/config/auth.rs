@@ -12,11 +12,10 @@ use super::{ConfigError, Settings};
 const GRACE_DEFAULT: Duration = Duration::from_secs(60);
 
 /// What callers have to show.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuthMode {
     /// No authentication: any client that can reach the address has full access
-    #[default]
     None,
     /// Clients must present an access token
     Tokens,
@@ -75,13 +74,16 @@ pub(super) fn locations(settings: &Settings) -> Result<ClusterOptions, ConfigErr
     })
 }
 
-pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {
+/// Also returns [`NodeConfig::kept_auth`](super::NodeConfig::kept_auth).
+pub(super) fn resolve(settings: &Settings) -> Result<(AuthConfig, Option<AuthConfig>), ConfigError> {
     // An invalid root token is an error even without authentication.
     let root_token = root_token(settings).map_err(ConfigError::Invalid)?;
     let metrics = settings.auth_metrics.unwrap_or(false);
-    Ok(match settings.auth.unwrap_or_default() {
-        AuthMode::None => AuthConfig::None,
-        AuthMode::Tokens => AuthConfig::Tokens { root_token, metrics },
+    let tokens = AuthConfig::Tokens { root_token, metrics };
+    Ok(match settings.auth {
+        None => (AuthConfig::None, Some(tokens)),
+        Some(AuthMode::None) => (AuthConfig::None, None),
+        Some(AuthMode::Tokens) => (tokens, None),
     })
 }
 
@@ -122,7 +124,7 @@ mod tests {
 
     #[test]
     fn tokens_are_asked_for_only_where_somebody_says_so() {
-        let resolve = |text: &str| resolve(&toml::from_str(text).unwrap()).unwrap();
+        let resolve = |text: &str| resolve(&toml::from_str(text).unwrap()).unwrap().0;
         assert!(!resolve("").requires_tokens());
         assert!(!resolve("auth = 'none'").requires_tokens());
         let tokens = resolve("auth = 'tokens'\nroot-token-file = '/run/secrets/root'\nauth-metrics = true");
@@ -141,7 +143,7 @@ mod tests {
     fn a_root_token_in_a_setting_is_checked_and_never_shown() {
         let given = |text: &str| resolve(&toml::from_str(text).unwrap());
         let good = format!("root-token = '{}'", "HIDDEN".repeat(6));
-        let auth = given(&format!("{good}\nauth = 'tokens'")).unwrap();
+        let auth = given(&format!("{good}\nauth = 'tokens'")).unwrap().0;
         assert!(!format!("{auth:?}").contains("HIDDEN"));
         assert!(matches!(
             auth,

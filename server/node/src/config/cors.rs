@@ -1,42 +1,48 @@
 //! `no-cors` and `cors-origins`.
 
-use std::sync::Arc;
-
 use axum::http::HeaderValue;
+use millrace_server_protocols::web::LocalHosts;
 use url::{Origin, Url};
 
-use super::{ConfigError, Cors, NodeConfig, Settings, TlsConfig};
+use super::{AuthMode, ConfigError, Cors, NodeConfig, Origins, Settings, TlsConfig};
 
 pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
     let off = settings.no_cors.unwrap_or(false);
-    match &settings.cors_origins {
-        None if off => Ok(Cors::Off),
-        None => Ok(Cors::AnyOrigin),
-        Some(_) if off => Err(ConfigError::Invalid(
-            "no-cors and cors-origins cannot be combined: remove one of them".into(),
-        )),
-        Some(list) => list
-            .split(',')
-            .map(origin)
-            .collect::<Result<_, _>>()
-            .map(Cors::Origins),
-    }
+    let origins = match settings.cors_origins.as_deref().map(str::trim) {
+        None if off => Origins::None,
+        // Such a node never stops requiring tokens.
+        None if settings.auth == Some(AuthMode::Tokens) => Origins::Any,
+        None => Origins::Loopback,
+        Some(_) if off => {
+            return Err(ConfigError::Invalid(
+                "no-cors and cors-origins cannot be combined: remove one of them".into(),
+            ));
+        }
+        Some("*") => Origins::Any,
+        Some(list) => Origins::Listed(list.split(',').map(origin).collect::<Result<_, _>>()?),
+    };
+    Ok(Cors {
+        with_credentials: matches!(origins, Origins::Listed(_)),
+        origins,
+    })
 }
 
 impl NodeConfig {
-    /// The host names that the node answers under, if nothing but loopback and CORS keeps web pages out.
-    pub(crate) fn local_domains(&self) -> Option<Arc<[String]>> {
-        let origins = match &self.cors {
-            Cors::AnyOrigin | Cors::Mirror => return None,
-            Cors::Off => &[][..],
-            Cors::Origins(origins) => origins,
+    /// The host names that the node answers under on loopback, while it requires no tokens. `None` for all. With TLS,
+    /// browsers refuse a name that the certificate does not have.
+    pub(crate) fn local_hosts(&self) -> Option<LocalHosts> {
+        let origins = match &self.cors.origins {
+            Origins::Any => return None,
+            Origins::None | Origins::Loopback => &[][..],
+            Origins::Listed(origins) => origins,
         };
         let host =
             |origin: &HeaderValue| Some(Url::parse(origin.to_str().ok()?).ok()?.host_str()?.to_owned());
         let domains = origins.iter().filter_map(host).chain(["localhost".to_owned()]);
-        let domains = domains.chain(self.basin_domain.as_deref().map(str::to_ascii_lowercase));
-        let is_loopback = self.http_addr.ip().to_canonical().is_loopback();
-        (is_loopback && !self.auth.requires_tokens() && self.tls == TlsConfig::Off).then(|| domains.collect())
+        (self.tls == TlsConfig::Off).then(|| LocalHosts {
+            domains: domains.chain(self.basin_domain.clone()).collect(),
+            listens_on_loopback: self.http_addr.ip().to_canonical().is_loopback(),
+        })
     }
 }
 
@@ -46,8 +52,7 @@ fn origin(text: &str) -> Result<HeaderValue, ConfigError> {
     let refused = || {
         ConfigError::Invalid(format!(
             "invalid origin {text:?} in cors-origins: expected a list such as \
-             https://app.example,http://localhost:3000. To allow any origin (without credentials), \
-             omit the setting"
+             https://app.example,http://localhost:3000, or only * to allow any origin"
         ))
     };
     let url = Url::parse(text).map_err(|_| refused())?;
@@ -72,9 +77,11 @@ fn origin(text: &str) -> Result<HeaderValue, ConfigError> {
 mod tests {
     use super::*;
 
-    fn cors(text: &str) -> Result<Cors, String> {
+    fn cors(text: &str) -> Result<Origins, String> {
         let settings: Settings = toml::from_str(text).unwrap();
-        resolve(&settings).map_err(|error| error.to_string())
+        resolve(&settings)
+            .map(|cors| cors.origins)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -88,22 +95,28 @@ mod tests {
         ];
         assert_eq!(
             listed,
-            Ok(Cors::Origins(origins.map(HeaderValue::from_static).into()))
+            Ok(Origins::Listed(origins.map(HeaderValue::from_static).into()))
         );
     }
 
     #[test]
-    fn without_a_list_any_origin_may_call() {
-        assert_eq!(cors(""), Ok(Cors::AnyOrigin));
-        assert_eq!(cors("no-cors = false"), Ok(Cors::AnyOrigin));
-        assert_eq!(cors("no-cors = true"), Ok(Cors::Off));
+    fn any_origin_needs_tokens_or_a_star() {
+        for (settings, origins) in [
+            ("", Origins::Loopback),
+            ("auth = 'none'\nno-cors = false", Origins::Loopback),
+            ("auth = 'tokens'", Origins::Any),
+            ("cors-origins = '*'", Origins::Any),
+            ("no-cors = true", Origins::None),
+        ] {
+            assert_eq!(cors(settings), Ok(origins), "{settings}");
+        }
     }
 
     #[test]
     fn what_is_no_origin_is_refused() {
         for bad in [
             "",
-            "*",
+            "*,https://app.example",
             "null",
             "app.example",
             "localhost:3000",

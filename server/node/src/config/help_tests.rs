@@ -20,7 +20,7 @@ const DEPENDENT: [(&str, &[&str]); 6] = [
 ];
 
 /// Defaults that are a rule, and no value that the setting could have.
-const RULES: &str = "audit-retention backup-verify-every channels-max cluster-advertise cors-origins disk-reserve \
+const RULES: &str = "audit-retention auth backup-verify-every channels-max cluster-advertise cors-origins disk-reserve \
                      express-near forward-addr forward-advertise lease-ttl location-ca memory otlp root-token-file store";
 
 fn command() -> Command {

@@ -47,6 +47,7 @@ pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use millrace_server_base::config::*;
 pub use millrace_server_maintenance::index::IndexPace;
+pub use millrace_server_protocols::web::{Cors, Origins};
 
 /// Declares the settings, and how one level of precedence is laid over another, from the same list.
 macro_rules! settings {
@@ -133,8 +134,8 @@ pub struct Settings {
 
     /// Listen address for the HTTP and gRPC APIs [default: 127.0.0.1:8080]
     ///
-    /// Port 0 picks a free port, which is printed in the `listening` line. Clients are not authenticated
-    /// unless --auth is `tokens`.
+    /// Port 0 picks a free port, which is printed in the `listening` line. A new cluster on an address other
+    /// than loopback requires --auth.
     #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_HTTP_ADDR", value_parser = parse_addr,
           help_heading = "Network")]
     #[serde(default, deserialize_with = "deserialize_addr")]
@@ -161,11 +162,12 @@ pub struct Settings {
           hide_short_help = true)]
     pub location_ca: Option<PathBuf>,
 
-    /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
-    /// without credentials]
+    /// Comma-separated origins that may call the API from a browser, or `*` for any [default: loopback
+    /// origins; with tokens, any]
     ///
     /// Example: https://app.example,http://localhost:3000. Only the listed origins are allowed, and they may
-    /// send cookies and other credentials. Cannot be combined with --no-cors.
+    /// send cookies and other credentials. With `*` and without tokens, any web page has full access. Cannot
+    /// be combined with --no-cors.
     #[arg(long, value_name = "ORIGINS", env = "MILLRACE_CORS_ORIGINS", help_heading = "Network",
           hide_short_help = true)]
     pub cors_origins: Option<String>,
@@ -250,11 +252,11 @@ pub struct Settings {
           default_missing_value = "true", hide_possible_values = true, help_heading = "TLS")]
     pub tls_self: Option<bool>,
 
-    /// Client authentication mode [default: none]
+    /// Client authentication mode [default: tokens if the data has required them, otherwise none]
     ///
-    /// On a voter, `tokens` turns authentication on for the whole cluster; to turn it off, see `millrace
-    /// cluster security`. A node that is reachable from other hosts without authentication logs a warning at
-    /// every start.
+    /// Must be set to create a cluster on an --http-addr other than loopback. On a voter, `tokens` turns
+    /// authentication on for the whole cluster; to turn it off, see `millrace cluster security`. A standalone
+    /// node that has required tokens goes without them only while this is `none`.
     #[arg(long, value_name = "MODE", env = "MILLRACE_AUTH", help_heading = "Authentication and limits")]
     pub auth: Option<AuthMode>,
 
@@ -926,6 +928,10 @@ pub struct NodeConfig {
     pub express: Option<ExpressConfig>,
     pub http_addr: SocketAddr,
     pub auth: AuthConfig,
+    /// Set if the setting `auth` is not. It replaces `auth` on a standalone node whose data has required tokens.
+    pub kept_auth: Option<AuthConfig>,
+    /// Whether the node may start a new cluster. See [`Self::require_auth_choice`].
+    pub may_create: bool,
     /// The given settings that only apply with `auth = tokens`, by name.
     pub token_settings: Vec<&'static str>,
     /// How long a node that does not hear the leader goes by the tokens that it knows. Also where only its cluster requires
@@ -1030,7 +1036,7 @@ impl NodeConfig {
         let auth_grace = auth::grace(&settings)?;
         let locations = auth::locations(&settings)?;
         let append_timeout = locations.append_timeout;
-        let auth = auth::resolve(&settings)?;
+        let (auth, kept_auth) = auth::resolve(&settings)?;
         let data_dir_default = (metadata == MetadataMode::Disk).then(|| PathBuf::from(DATA_DIR_DEFAULT));
         let data_dir = settings
             .data_dir
@@ -1074,6 +1080,8 @@ impl NodeConfig {
             cluster,
             http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
             auth,
+            kept_auth,
+            may_create: true,
             token_settings,
             auth_grace,
             locations,
@@ -1175,6 +1183,11 @@ impl NodeConfig {
         }
         config.locations.limit_connections(config.connections.count);
         Ok(config)
+    }
+
+    /// Forbids a new cluster that other hosts can reach, unless `auth` is set.
+    pub fn require_auth_choice(&mut self) {
+        self.may_create = self.kept_auth.is_none() || self.http_addr.ip().to_canonical().is_loopback();
     }
 
     /// Whether the process is a dedicated cache, and no node.

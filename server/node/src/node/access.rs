@@ -1,11 +1,14 @@
 //! Who may use the node, as it starts.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::auth::root::{self, RootTokenError};
@@ -15,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{NodeContext, upkeep};
 use crate::config::{AuthConfig, MetadataMode, NodeConfig, RootToken};
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, metadata_in};
 use crate::security::{self, Follower, Policy, SecurityError};
 
 /// The nodes of a fresh cell take a moment to agree on their version.
@@ -36,8 +39,55 @@ pub enum AccessError {
         since = Feature::AccessTokens.since()
     )]
     Version(Version),
+    #[error(
+        "auth must be set to create a cluster on {0}, which other hosts may reach: use `--auth tokens` to require \
+         access tokens, or `--auth none` to give full access to everyone who reaches it"
+    )]
+    Unchosen(SocketAddr),
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
+}
+
+/// Refuses a new standalone node that needs a choice of `auth`, before it writes anything. A member of a cluster cannot
+/// tell yet whether it will found the cluster or join it.
+pub fn check_new_data_dir(config: &NodeConfig) -> Result<(), AccessError> {
+    let is_new = |dir: &Path| matches!(metadata_in(dir).try_exists(), Ok(false));
+    if config.may_create
+        || config.metadata != MetadataMode::Disk
+        || !config.data_dir.as_deref().is_some_and(is_new)
+    {
+        return Ok(());
+    }
+    let unchosen = AccessError::Unchosen(config.http_addr);
+    match &config.cluster {
+        None => return Err(unchosen),
+        Some(cluster) if cluster.peers.is_empty() => {}
+        Some(_) => tracing::warn!("this node starts only if its cluster exists already: {unchosen}"),
+    }
+    Ok(())
+}
+
+/// Decides by the metadata what a missing `auth` means. Call it before the node registers its store.
+pub fn settle_unset(config: &mut NodeConfig, meta: &Meta) -> Result<(), AccessError> {
+    let Some(kept) = &config.kept_auth else {
+        return Ok(());
+    };
+    let has_had_tokens = security::has_had_tokens(meta)?;
+    // A standalone node that has just been given cluster settings, or a restored one, has recorded no choice yet.
+    let is_alone = config.cluster.is_none()
+        || (meta.members().len() == 1 && meta.state().security().map_err(MetaError::from)?.is_none());
+    if has_had_tokens && is_alone {
+        tracing::info!("requiring access tokens, as this node has before; set auth = none to turn that off");
+        config.auth = kept.clone();
+    }
+    let joins = config.cluster.as_ref().is_some_and(|it| it.peers.is_empty());
+    if has_had_tokens || joins {
+        return Ok(());
+    }
+    if !config.may_create && meta.state().zones().map_err(MetaError::from)?.is_empty() {
+        return Err(AccessError::Unchosen(config.http_addr));
+    }
+    Ok(())
 }
 
 /// Has the node look at tokens from now on, if it is to, and be there for its operator when all are lost.

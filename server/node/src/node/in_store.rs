@@ -7,15 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
+use millrace_raft::bucket::holds_log;
 use millrace_raft::group::{Clock, Log, Meta, StandaloneOptions, StoreLog};
 use millrace_server_base::env::{Ambient, Env};
 use millrace_server_base::traces;
-use millrace_server_stores::standard;
+use millrace_server_stores::redacted;
+use millrace_server_stores::standard::{self, StoreError};
 use millrace_wal::ZoneStore;
 use tokio::time::timeout;
 
 use super::membership::Membership;
-use super::{NodeError, waiting};
+use super::{AccessError, NodeError, waiting};
 use crate::config::NodeConfig;
 
 /// Long enough for the log to ask the store for its lease again.
@@ -33,6 +35,17 @@ pub(super) async fn open(
     }
     let store = standard::open_with_metadata(url, env);
     let store = waiting::logged("opening the store", Vec::new, store).await?;
+    if !config.may_create {
+        let name = redacted(url);
+        let is_used = holds_log(store.at_startup(&name)).await;
+        let is_used = is_used.map_err(|error| StoreError::Unusable {
+            url: name.clone(),
+            cause: error.to_string(),
+        })?;
+        if !is_used {
+            return Err(AccessError::Unchosen(config.http_addr).into());
+        }
+    }
     let meta = Meta::open_standalone(StandaloneOptions {
         cache,
         ..options(log(store.clone(), config, env), env)

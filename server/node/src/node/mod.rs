@@ -62,7 +62,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use self::access::AccessError;
+pub use self::access::AccessError;
 use self::certificates::Certificates;
 use self::channels::channel_failure;
 pub use self::check::check;
@@ -228,6 +228,7 @@ impl Node {
         }
         env.process.buffers = config.memory.buffers;
         check::check_files(&config, &env)?;
+        access::check_new_data_dir(&config)?;
         let init_file = config.init_file.as_deref().map(Declaration::read_with_text);
         let (declaration, init_text) = init_file.transpose()?.unzip();
         let certificates = Certificates::load(&config, &env)?;
@@ -269,7 +270,7 @@ impl Node {
             declaration,
             init_text,
         }: Files,
-        config: NodeConfig,
+        mut config: NodeConfig,
         env: Env,
         interrupt: &CancellationToken,
     ) -> Result<Self, NodeError> {
@@ -301,6 +302,10 @@ impl Node {
                 return Err(ConfigError::Invalid(why.into()).into());
             }
         };
+        if let Err(error) = access::settle_unset(&mut config, &meta) {
+            meta.shutdown().await;
+            return Err(error.into());
+        }
         let (role, lifecycle, channels_timeout) = (membership.role(), port.lifecycle, config.appends.timeout);
         let peers = membership.member().map(|member| member.peers.clone());
         let clock = membership.clock(&env, data_dir.as_ref());
@@ -486,6 +491,11 @@ impl Node {
     /// Where the HTTP API is; has the real port when the one asked for was 0.
     pub fn http_addr(&self) -> SocketAddr {
         self.http.local_addr()
+    }
+
+    /// Whether its own settings or data require access tokens.
+    pub fn requires_tokens(&self) -> bool {
+        self.config.auth.requires_tokens()
     }
 
     /// The operations of the API without a network between.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Router;
 use millrace_server_base::metrics::Registry;
 use millrace_server_cluster::leader::balance::MoveLog;
-use millrace_server_protocols::web::{self, HttpOptions};
+use millrace_server_protocols::web::{self, Guard, HttpOptions};
 use millrace_server_protocols::{grpc, http};
 use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
@@ -35,7 +35,6 @@ impl Components<'_> {
         let (source, admin) = self.overview_source(membership);
         let options = HttpOptions {
             cors: config.cors.clone(),
-            local_domains: config.local_domains(),
             metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
             auth,
             metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
@@ -46,7 +45,6 @@ impl Components<'_> {
             HttpOptions {
                 auth: Auth::Operator,
                 metrics_need_token: false,
-                local_domains: None,
                 ..options.clone()
             },
         );
@@ -77,8 +75,11 @@ impl Components<'_> {
             context.config.basin_domain.as_deref(),
             context.certificates.clients.is_some(),
             context.config.durable.clone(),
-            options.cors.clone(),
-            options.local_domains.clone(),
+            Guard {
+                auth: options.auth.clone(),
+                origins: options.cors.origins.clone(),
+                hosts: context.config.local_hosts(),
+            },
         );
         let openapi = web::yaml_file(include_str!("../../openapi.yaml"));
         let routes = routes.route("/openapi.yaml", openapi);

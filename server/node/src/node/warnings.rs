@@ -4,13 +4,15 @@ use std::net::SocketAddr;
 
 use millrace_server_base::limits;
 
-use crate::config::{Cors, NodeConfig, TlsConfig};
+use super::AccessError;
+use crate::config::{NodeConfig, Origins, TlsConfig};
 
 /// What `millrace server --check` prints. Reads the limits file.
 pub fn warnings(config: &NodeConfig) -> Vec<String> {
-    let requires_tokens = config.auth.requires_tokens();
-    let mut warnings = warnings_for(config, requires_tokens);
-    warnings.extend(open_cors(config, requires_tokens));
+    let mut warnings = warnings_for(config, config.auth.requires_tokens());
+    if !config.may_create && !config.cluster.as_ref().is_some_and(|it| it.is_transient()) {
+        warnings.push(AccessError::Unchosen(config.http_addr).to_string());
+    }
     warnings
 }
 
@@ -19,10 +21,6 @@ pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
     tracing::info!("{}", config.memory_summary());
     for warning in warnings_for(config, requires_tokens) {
         tracing::warn!("{warning}");
-    }
-    if let Some(warning) = open_cors(config, requires_tokens) {
-        // `millrace dev` filters out this target, because its banner says the same.
-        tracing::warn!(target: "millrace_server_node::node::warnings::cors", "{warning}");
     }
 }
 
@@ -39,17 +37,16 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     warnings.extend(config.erasure_warning());
     if !requires_tokens {
         warnings.extend(unused_token_settings(config));
+        warnings.extend(open_cors(config));
     }
     warnings
 }
 
-fn open_cors(config: &NodeConfig, requires_tokens: bool) -> Option<String> {
-    let is_open =
-        matches!(config.cors, Cors::AnyOrigin | Cors::Mirror) && !requires_tokens && !config.is_cache();
-    is_open.then(|| {
+fn open_cors(config: &NodeConfig) -> Option<String> {
+    (config.cors.origins == Origins::Any).then(|| {
         format!(
-            "{} and CORS allows any origin: any web page in a browser that can reach this node can read, \
-             write and delete all data; set cors-origins, no-cors or auth = tokens",
+            "{} and cors-origins is *: any web page in a browser that can reach this node can read, \
+             write and delete all data; list the origins, or set auth = tokens",
             auth_is_off(config)
         )
     })
@@ -155,19 +152,14 @@ mod tests {
         let cluster = "node-id = 1\npeers = '1=10.0.0.1:7000'\ncluster-addr = '10.0.0.1:7000'\n\
                        forward-addr = '10.0.0.1:7001'\ncluster-plain = true\n";
         assert_warns(&format!("{cluster}auth = 'tokens'"), &[":7000", ":7001"]);
-        assert_warns(cluster, &[":7000", ":7001", "unless the cluster"]);
+        assert_warns(cluster, &[":7000", ":7001"]);
     }
 
     #[test]
     fn any_origin_needs_tokens_even_on_loopback() {
-        assert_warns("", &["any web page"]);
-        for closed in [
-            "no-cors = true",
-            "cors-origins = 'https://a.example'",
-            "auth = 'tokens'",
-        ] {
-            assert_warns(closed, &[]);
-        }
+        assert_warns("", &[]);
+        assert_warns("cors-origins = '*'", &["any web page"]);
+        assert_warns("cors-origins = '*'\nauth = 'tokens'", &[]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use millrace_api::name::BasinName;
 use super::{App, headers};
 use crate::forward::Envelope;
 use crate::web::failure::Failure;
+use crate::web::hosts::without_port;
 
 /// From the header `s2-basin`, or from the first label of the host if a domain is configured. If both name a basin,
 /// they must agree.
@@ -32,17 +33,19 @@ impl Basin {
                 ));
             }
             (Some(name), _) | (None, Some(name)) => name,
-            (None, None) => {
-                return Err(Failure::bad_header(
-                    "the s2-basin header is missing. A Durable Streams client needs the path /b/BASIN/v1/stream/NAME, or \
-                     default-basin on the server",
-                ));
-            }
+            (None, None) => return Err(missing()),
         };
         BasinName::new(name)
             .map(Self)
             .map_err(|error| Failure::bad_header(format!("invalid s2-basin header: {error}")))
     }
+}
+
+pub(super) fn missing() -> Failure {
+    Failure::bad_header(
+        "the s2-basin header is missing. A Durable Streams client needs the path /b/BASIN/v1/stream/NAME, or \
+         /v1/stream/NAME with default-basin on the server",
+    )
 }
 
 /// The basin that the host name specifies, or for which the request was forwarded.
@@ -72,11 +75,7 @@ fn host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
         Some(host) => host,
         None => headers.get(header::HOST)?.to_str().ok()?,
     };
-    let without_port = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
-        _ => host,
-    };
-    Some(without_port.trim_end_matches('.').to_ascii_lowercase())
+    Some(without_port(host).trim_end_matches('.').to_ascii_lowercase())
 }
 
 /// The part before `.domain`. Several labels name no basin.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
@@ -26,7 +26,7 @@ use crate::forward::{self, Envelope, Framing, Kind, Route, Shape, Target};
 use crate::intake::BodyBudget;
 use crate::web::failure::Failure;
 use crate::web::media::{self, ContentType, Protocol};
-use crate::web::{body, hosts, reply};
+use crate::web::{body, reply};
 
 /// Tells the forwarding node the error code for its metrics.
 const CODE: HeaderName = HeaderName::from_static("millrace-code");
@@ -35,8 +35,6 @@ const CODE: HeaderName = HeaderName::from_static("millrace-code");
 #[derive(Clone)]
 pub struct Gateway {
     pub(super) app: Arc<App>,
-    /// See [`HttpOptions::local_domains`](crate::web::HttpOptions::local_domains).
-    pub(super) local_domains: Option<Arc<[String]>>,
 }
 
 impl Gateway {
@@ -93,11 +91,6 @@ impl Gateway {
         let entrance = &self.app.entrance;
         let (mut parts, body) = request.into_parts();
         forward::open_envelope(entrance, &mut parts).await?;
-        let mut request = Request::from_parts(parts, body);
-        if let Some(domains) = &self.local_domains {
-            request = hosts::refuse_foreign(State((domains.clone(), entrance.auth.clone())), request).await?;
-        }
-        let (mut parts, body) = request.into_parts();
         if forward::is_local(entrance, || self.target(&parts))? {
             return Ok(Either::Left(Request::from_parts(parts, body)));
         }
@@ -119,9 +112,6 @@ impl Gateway {
         let Some(peer) = forward::destination(entrance, &access, &target, &parts).await? else {
             return Ok(Either::Left(Request::from_parts(parts, body)));
         };
-        if parts.method == Method::POST && durable::is_route(parts.uri.path()) {
-            durable::refuse_foreign_page(&access, &self.app, &parts)?;
-        }
         // A cache in front of the other cluster does not see the client's host name.
         if let Target::Basin(basin) = &target
             && parts.method.is_safe()

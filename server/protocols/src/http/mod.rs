@@ -42,7 +42,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use millrace_api::access::Operation;
-use millrace_server_base::config::Cors;
 use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
 
@@ -52,6 +51,7 @@ pub use self::durable::DurableOptions;
 pub use self::gateway::Gateway;
 pub(crate) use self::routes::{classify, is_claim};
 pub use self::shortcut::Shortcut;
+use crate::web::Guard;
 
 /// The state that every handler gets.
 #[derive(Clone)]
@@ -62,13 +62,12 @@ struct App {
     basin_domain: Option<Arc<str>>,
     has_tls: bool,
     durable: Arc<DurableOptions>,
-    cors: Arc<Cors>,
     /// That of the handler's route.
     operation: Option<Operation>,
 }
 
 /// The routes under `/v1`, to be passed to [`web::router`](super::web::router), and the shortcut that appends
-/// take past both. It needs the same `local_domains` as the router.
+/// take past both.
 ///
 /// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
 /// `has_tls` decides the scheme of read links.
@@ -78,8 +77,7 @@ pub fn router(
     basin_domain: Option<&str>,
     has_tls: bool,
     durable: DurableOptions,
-    cors: Cors,
-    local_domains: Option<Arc<[String]>>,
+    guard: Guard,
 ) -> (Router, Shortcut) {
     let app = Arc::new(App {
         entrance,
@@ -87,8 +85,13 @@ pub fn router(
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
         has_tls,
         durable: Arc::new(durable),
-        cors: Arc::new(cors),
         operation: Some(Operation::Append),
     });
-    (routes::router(&app), Shortcut(Gateway { app, local_domains }))
+    (
+        routes::router(&app),
+        Shortcut {
+            gateway: Gateway { app },
+            guard,
+        },
+    )
 }

@@ -1,7 +1,7 @@
 //! Takes plain appends to their handlers without the router and its layers, which cost as much as the handler does.
 //!
-//! It takes a request only if the layers have nothing to decide: it has no `Origin`, so CORS does not apply, its
-//! host name is allowed, and its basin is in this cluster.
+//! It takes a request only if the layers have nothing to decide: it has no `Origin`, so CORS does not apply, and its
+//! basin is in this cluster. Since it sees every request to the client port first, it also applies the [`Guard`].
 //!
 //! Responses are not compressed: only an error that quotes the request is long enough to gain.
 
@@ -17,23 +17,29 @@ use super::stream_path::StreamPath;
 use super::{App, Call, Gateway, append, durable, routes};
 use crate::cutoff::{self, Cutoff};
 use crate::web::media::{self, ContentType};
-use crate::web::{hosts, reply};
+use crate::web::{Guard, reply};
 
-/// Its gateway has the operation `Append`.
-pub struct Shortcut(pub(super) Gateway);
+pub struct Shortcut {
+    /// It has the operation `Append`.
+    pub(super) gateway: Gateway,
+    pub(super) guard: Guard,
+}
 
 impl Shortcut {
     pub fn gateway(&self) -> Gateway {
-        self.0.clone()
+        self.gateway.clone()
     }
 
     pub(crate) fn is_from_cluster(&self, headers: &HeaderMap) -> bool {
-        self.0.app.entrance.clusters().is_from_cluster(headers)
+        self.gateway.app.entrance.clusters().is_from_cluster(headers)
     }
 
-    /// Starts the request's handler and takes the request, or leaves it for the router.
+    /// Refuses the request, takes it and starts its handler, or leaves it for the router.
     pub(crate) fn take(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
-        durable::alias::resolve(request, &self.0.app);
+        if let Some(refusal) = self.guard.refusal(request) {
+            return Some(Box::pin(std::future::ready(refusal)));
+        }
+        durable::alias::resolve(request, &self.gateway.app);
         if !request.headers().contains_key(header::AUTHORIZATION) {
             return self.handler(request);
         }
@@ -42,17 +48,15 @@ impl Shortcut {
     }
 
     fn handler(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
-        let is_foreign = |domains| !hosts::is_for_local_host(request, domains);
         if request.method() != Method::POST
             || request.headers().contains_key(header::ORIGIN)
-            || self.0.local_domains.as_deref().is_some_and(is_foreign)
-            || !self.0.passes(request)
+            || !self.gateway.passes(request)
         {
             return None;
         }
         let path = request.uri().path();
         if durable::names_a_stream(path) {
-            let app = State(App::clone(&self.0.app));
+            let app = State(App::clone(&self.gateway.app));
             return Some(Box::pin(durable::serve(app, std::mem::take(request))));
         }
         if media::content_type(request.headers()) == ContentType::S2s {
@@ -60,7 +64,7 @@ impl Shortcut {
         }
         let name = percent_decode_str(routes::stream_of_records(path)?);
         let stream = StreamName::new(name.decode_utf8().ok()?).ok()?;
-        let (app, (mut parts, body)) = (self.0.app.clone(), std::mem::take(request).into_parts());
+        let (app, (mut parts, body)) = (self.gateway.app.clone(), std::mem::take(request).into_parts());
         Some(Box::pin(async move {
             let appended = async {
                 let call = Call::from_request_parts(&mut parts, &app).await?;

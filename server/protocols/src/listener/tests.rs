@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::StreamExt;
-use millrace_server_base::config::{ConnectionLimits, Cors};
+use millrace_server_base::config::ConnectionLimits;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_service::context::RequestContext;
@@ -399,7 +399,11 @@ async fn a_client_that_goes_away_ends_its_request() {
 #[tokio::test]
 async fn requests_that_a_starting_node_refuses_are_counted() {
     let listener = Env::system().network.listen(([127, 0, 0, 1], 0).into()).await;
-    let starting = crate::web::starting(Lifecycle::default(), Cors::Off);
+    let cors = crate::web::Cors {
+        origins: crate::web::Origins::None,
+        with_credentials: false,
+    };
+    let starting = crate::web::starting(Lifecycle::default(), cors);
     let (limits, traffic) = (ConnectionLimits::default(), Traffic::new(None));
     let server = Server::start_for_clients(
         listener.unwrap(),

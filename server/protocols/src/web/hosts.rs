@@ -1,55 +1,64 @@
-//! Protection against DNS rebinding. A web page can point its own name at 127.0.0.1, and CORS then lets it in. So a
-//! loopback node that relies on CORS instead of tokens answers only under names that are known to be its own.
+//! Protection against DNS rebinding. A web page can point its own name at 127.0.0.1, and is then of the node's own origin.
+//! So on loopback, a node without tokens answers only under names that are known to be its own.
 
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
-use axum::extract::{Request, State};
+use axum::http::Request;
 use axum::http::header::HOST;
-use axum::http::uri::Authority;
-use millrace_api::error::ErrorCode;
-use millrace_server_base::error::ServiceError;
-use millrace_server_service::auth::Auth;
-use millrace_server_service::clusters::PEER_PATH;
+use millrace_server_service::context::RequestContext;
 
-use super::failure::Failure;
-use crate::forward::Envelope;
+#[derive(Debug, Clone)]
+pub struct LocalHosts {
+    /// Names below them count too.
+    pub domains: Vec<String>,
+    /// Otherwise only requests from this machine are checked, since other machines know the node by any name.
+    pub listens_on_loopback: bool,
+}
 
-pub(crate) async fn refuse_foreign(
-    State((domains, auth)): State<(Arc<[String]>, Auth)>,
-    request: Request,
-) -> Result<Request, Failure> {
-    // Another cluster proves who it is, and has checked its client's host name.
-    let is_from_cluster =
-        || request.extensions().get::<Envelope>().is_some() || request.uri().path() == PEER_PATH;
-    if is_for_local_host(&request, &domains) || is_from_cluster() || auth.requires_tokens() {
-        return Ok(request);
+impl LocalHosts {
+    pub(super) fn admit<B>(&self, request: &Request<B>) -> bool {
+        // Not all of 127.0.0.0/8, which service meshes use for requests from other machines.
+        let is_from_here = || {
+            let client = RequestContext::of(request.extensions()).address();
+            let ip = client.map(|it| it.ip().to_canonical());
+            ip.is_some_and(|ip| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST)
+        };
+        !(self.listens_on_loopback || is_from_here())
+            || of(request).is_none_or(|it| is_local(it, &self.domains))
     }
-    let why = "this node has no authentication and does not answer under this host name; use localhost or an IP \
-               address (a proxy can send that as Host), list https://NAME in cors-origins, or set auth = tokens";
-    Err(ServiceError::new(ErrorCode::PermissionDenied, why).into())
 }
 
-pub(crate) fn is_for_local_host(request: &Request, domains: &[String]) -> bool {
-    let header = request.headers().get(HOST).map(|host| host.as_bytes());
-    let named = request.uri().authority().map(|it| it.as_str().as_bytes());
-    named.or(header).is_none_or(|host| is_local(host, domains))
+/// The host and port that the request was sent to. Empty if they are not ASCII.
+pub(super) fn of<B>(request: &Request<B>) -> Option<&str> {
+    match request.uri().authority() {
+        Some(authority) => Some(authority.as_str()),
+        None => Some(request.headers().get(HOST)?.to_str().unwrap_or_default()),
+    }
 }
 
-/// Whether it is an IP address, a name without a dot, which no web site has, one of the domains, or a name below one.
-fn is_local(authority: &[u8], domains: &[String]) -> bool {
-    let Ok(authority) = Authority::try_from(authority) else {
-        return false;
-    };
-    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    let is_within = |domain: &String| {
-        let rest = host.strip_suffix(domain.as_str());
-        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    // An IPv6 address has no dot either.
-    !host.contains('.')
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || domains.iter().any(is_within)
+pub(crate) fn without_port(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    }
+}
+
+/// Whether the host is the domain, or a name below it.
+pub(super) fn is_within(host: &str, domain: &str) -> bool {
+    let start = host.len().checked_sub(domain.len());
+    let parts = start.and_then(|start| host.split_at_checked(start));
+    parts.is_some_and(|(rest, end)| {
+        end.eq_ignore_ascii_case(domain) && (rest.is_empty() || rest.ends_with('.'))
+    })
+}
+
+/// Whether it is an IP address, a name without a dot, which no web site has, or within one of the domains.
+fn is_local(authority: &str, domains: &[String]) -> bool {
+    let host = without_port(authority).trim_end_matches('.');
+    host.parse::<Ipv4Addr>().is_ok()
+        || host.starts_with('[')
+        || (!host.is_empty() && !host.contains('.'))
+        || domains.iter().any(|domain| is_within(host, domain))
 }
 
 #[cfg(test)]
@@ -58,7 +67,7 @@ mod tests {
 
     #[test]
     fn only_addresses_and_known_domains_are_local() {
-        let is_local = |host: &str| is_local(host.as_bytes(), &["localhost".into()]);
+        let is_local = |host: &str| is_local(host, &["localhost".into()]);
         for host in [
             "localhost:8080",
             "LOCALHOST.",

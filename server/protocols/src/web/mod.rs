@@ -2,14 +2,16 @@
 //!
 //! - [`router`] adds `/health`, `/ping`, `/readyz`, `/livez`, `/metrics` and `/v1/cell` to their routes, answers unknown
 //!   paths and methods, and applies the default `cache-control` header, compression and CORS.
+//! - [`Guard`] refuses the web pages that a node without tokens must not serve.
 //! - Handlers read requests with `body`, `headers` and `media`, and respond with `reply` and `failure`.
 
 pub(crate) mod body;
 mod cache;
 pub(crate) mod client_close;
 mod compress;
-pub(crate) mod cors;
+mod cors;
 pub(crate) mod failure;
+mod guard;
 pub(crate) mod headers;
 pub(crate) mod hosts;
 pub(crate) mod media;
@@ -21,7 +23,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{HeaderMap, Method, Uri, header};
-use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures::future::BoxFuture;
@@ -31,11 +32,13 @@ use tower::util::{MapResponseLayer, option_layer};
 pub use self::cache::of_cache;
 use self::compress::CompressLayer;
 pub use self::compress::yaml_file;
+pub use self::cors::{Cors, Origins};
 use self::failure::Failure;
+pub use self::guard::Guard;
+pub use self::hosts::LocalHosts;
 pub use self::media::Exposition;
 pub(crate) use self::operate::PROBES;
 pub use self::starting::starting;
-use millrace_server_base::config::Cors;
 use millrace_server_base::error::ServiceError;
 use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
@@ -53,8 +56,6 @@ pub type CellOverview = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, Servi
 pub struct HttpOptions {
     pub cors: Cors,
     pub auth: Auth,
-    /// If set, requests without a token are refused under any other host name. Health checks are exempt.
-    pub local_domains: Option<Arc<[String]>>,
     /// Whether `/metrics` needs a token, too.
     pub metrics_need_token: bool,
     /// Gives the text of `/metrics`.
@@ -93,18 +94,14 @@ pub fn router(
     // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.
     let layers = (
         MapResponseLayer::new(reply::with_one_vary),
-        option_layer(cors::layer(options.cors)),
+        option_layer(cors::layer(options.cors, options.auth.clone())),
         option_layer(gateway),
         MapResponseLayer::new(reply::uncached),
         CompressLayer(frontend.compression_budget.clone()),
         layer_fn(WithCutoff),
     );
-    let mut routes = routes.merge(operate);
-    if let Some(domains) = options.local_domains {
-        let state = (domains, options.auth.clone());
-        routes = routes.layer(map_request_with_state(state, hosts::refuse_foreign));
-    }
     let router = routes
+        .merge(operate)
         .merge(operate::probes(frontend.lifecycle().clone(), options.auth))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)

@@ -25,6 +25,10 @@ pub(super) const METRICS: &str = "/metrics";
 /// Requests to these paths are left out of the metrics and the access log.
 pub(crate) const PROBES: [&str; 5] = [HEALTH, PING, READYZ, LIVEZ, METRICS];
 
+pub(super) fn is_health_check(path: &str) -> bool {
+    [HEALTH, PING, READYZ, LIVEZ].contains(&path) || path.starts_with("/grpc.health.")
+}
+
 /// The health checks. They need nothing but the node's state, so they are served during startup, too.
 pub(super) fn probes(lifecycle: Lifecycle, auth: Auth) -> Router {
     Router::new()

@@ -6,7 +6,6 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use millrace_api::error::ErrorCode;
-use millrace_server_base::config::Cors;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::rpc::error::not_applied;
@@ -16,7 +15,7 @@ use tower::util::MapResponseLayer;
 
 use super::failure::Failure;
 use super::media::{self, Protocol};
-use super::{cors, operate, reply};
+use super::{Cors, cors, operate, reply};
 use crate::grpc;
 
 const STARTING: &str = "this node is starting and did not apply the request; retry or use another node";
@@ -30,7 +29,7 @@ pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
         )
         .fallback(|method: Method, headers: HeaderMap| async move { refuse(&method, &headers, STARTING) })
         .layer(MapResponseLayer::new(reply::uncached));
-    let router = match cors::layer(cors) {
+    let router = match cors::layer(cors, Auth::Open) {
         Some(cors) => router.layer(cors),
         None => router,
     };

@@ -181,7 +181,7 @@ async fn the_expiry_is_checked_and_the_url_follows_the_request() {
     }
     let proxied = api
         .request(Method::POST, route)
-        .header("host", "streams.example")
+        .header("host", "streams.localhost")
         .header("x-forwarded-proto", "https");
     let made = Reply::of(proxied.json(&json!({"expires_at": at})))
         .await
@@ -189,7 +189,7 @@ async fn the_expiry_is_checked_and_the_url_follows_the_request() {
         .json();
     assert_eq!(
         made["url"],
-        format!("https://streams.example{}", made["path"].as_str().unwrap())
+        format!("https://streams.localhost{}", made["path"].as_str().unwrap())
     );
     assert_eq!(made["expires_at"], at);
 }

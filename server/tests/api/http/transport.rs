@@ -333,33 +333,52 @@ async fn a_reply_is_in_the_first_type_that_we_serve() {
 }
 
 #[tokio::test]
-async fn scripts_of_other_origins_may_call_and_see_our_headers() {
-    let api = Api::new().await;
-    let preflight = api
-        .client
-        .request(Method::OPTIONS, format!("{}/streams/s", api.base))
-        .header("origin", "https://app.example")
-        .header("access-control-request-method", "PATCH")
-        .header(
-            "access-control-request-headers",
-            "authorization,s2-basin,s2-format,content-type",
+async fn scripts_of_loopback_origins_may_call_and_others_only_with_a_star() {
+    let (local, foreign) = ("http://localhost:3000", "https://app.example");
+    let open = TestNode::start(|settings| settings.cors_origins = Some("*".into()));
+    for (addr, origin, allowed) in [
+        (shared_addr(), local, Some(local)),
+        (shared_addr(), foreign, None),
+        (shared_addr(), "null", None),
+        (open.addr, foreign, Some("*")),
+    ] {
+        let request = |method| Api::at(addr).request(method, "/basins").header("origin", origin);
+        let preflight = request(Method::OPTIONS)
+            .header("access-control-request-method", "PATCH")
+            .header("access-control-request-headers", "authorization,s2-basin");
+        let reply = Reply::of(preflight).await.expect(200);
+        assert_eq!(reply.header("access-control-allow-origin"), allowed);
+        assert_eq!(reply.header("access-control-allow-methods"), Some("PATCH"));
+        assert_eq!(
+            reply.header("access-control-allow-headers"),
+            Some("authorization,s2-basin")
         );
-    let reply = Reply::of(preflight).await.expect(200);
-    assert_eq!(reply.header("access-control-allow-origin"), Some("*"));
-    assert!(
-        reply
-            .header("access-control-allow-methods")
-            .unwrap()
-            .contains("PATCH")
-    );
-    let allowed = reply.header("access-control-allow-headers").unwrap();
-    assert!(allowed.contains("authorization") && allowed.contains("s2-basin"));
-    let request = api
-        .request(Method::GET, "/streams")
-        .header("origin", "https://app.example");
-    let reply = Reply::of(request).await.expect(200);
-    let exposed = reply.header("access-control-expose-headers").unwrap();
-    assert!(exposed.contains("s2-provision-result") && exposed.contains("retry-after-ms"));
+        assert_eq!(reply.header("access-control-allow-credentials"), None);
+        let reply = Reply::of(request(Method::GET)).await;
+        assert_eq!(reply.header("access-control-allow-origin"), allowed);
+        if allowed.is_none() {
+            reply.expect_error(403, "permission_denied");
+            continue;
+        }
+        let exposed = reply.header("access-control-expose-headers").unwrap();
+        assert!(exposed.contains("s2-provision-result") && exposed.contains("retry-after-ms"));
+    }
+    let rebound = Api::at(open.addr).request(Method::GET, "/basins");
+    Reply::of(rebound.header("host", "rebound.example"))
+        .await
+        .expect(200);
+}
+
+/// Over TLS a browser speaks HTTP/2, and it sends plain text without a preflight.
+#[tokio::test]
+async fn a_foreign_page_cannot_call_grpc() {
+    let client = http_client::builder().http2_prior_knowledge().build().unwrap();
+    let url = format!("http://{}/millrace.v1.AccountService/ListBasins", shared_addr());
+    for (origin, status) in [("http://localhost:3000", 200), ("https://app.example", 403)] {
+        let request = client.post(&url).header("content-type", "text/plain");
+        let response = request.header("origin", origin).body(vec![0; 5]).send().await;
+        assert_eq!(response.unwrap().status(), status);
+    }
 }
 
 #[tokio::test]
@@ -375,11 +394,16 @@ async fn listed_origins_may_send_credentials_and_no_others() {
         ("null", false),
     ] {
         for method in [Method::GET, Method::OPTIONS] {
+            let status = if listed || method == Method::OPTIONS {
+                200
+            } else {
+                403
+            };
             let request = api
                 .request(method, "/basins")
                 .header("origin", origin)
                 .header("access-control-request-method", "POST");
-            let reply = Reply::of(request).await.expect(200);
+            let reply = Reply::of(request).await.expect(status);
             let allowed = reply.header("access-control-allow-origin");
             assert_eq!(allowed, listed.then_some(origin));
             let credentials = reply.header("access-control-allow-credentials");
@@ -394,18 +418,18 @@ async fn cors_can_be_switched_off() {
     let api = Api::at(node.addr);
     let request = api
         .request(Method::GET, "/basins")
-        .header("origin", "https://app.example");
+        .header("origin", "http://localhost:3000");
     assert_eq!(
         Reply::of(request)
             .await
-            .expect(200)
+            .expect(403)
             .header("access-control-allow-origin"),
         None
     );
 }
 
 #[tokio::test]
-async fn a_node_that_relies_on_cors_answers_only_under_its_own_names() {
+async fn a_node_without_tokens_answers_only_under_its_own_names() {
     let node = TestNode::start(|settings| settings.cors_origins = Some("https://app.example".into()));
     for (host, path, status) in [
         ("localhost:1", "/v1/basins", 200),
@@ -417,9 +441,14 @@ async fn a_node_that_relies_on_cors_answers_only_under_its_own_names() {
         let request = Api::at(node.addr).client.get(format!("{}{path}", node.url()));
         Reply::of(request.header("host", host)).await.expect(status);
     }
-    let api = Api::on(&node).await;
+    let api = Api::new().await;
+    let posing = api
+        .request(Method::GET, "/basins")
+        .header("host", "rebound.example");
+    let posing = posing.header("millrace-account-key", "A".repeat(43));
+    Reply::of(posing).await.expect_error(502, "hot_server");
     let records = api.stream().await;
-    let durable = format!("{}/b/{}/v1/stream/s", node.url(), api.basin);
+    let durable = format!("http://{}/b/{}/v1/stream/s", shared_addr(), api.basin);
     for request in [api.request(Method::POST, &records), api.client.post(durable)] {
         let request = request.json(&json!({"records": [{"body": "a"}]}));
         let reply = Reply::of(request.header("host", "rebound.example")).await;
@@ -449,9 +478,13 @@ async fn appends_get_the_same_response_with_and_without_an_origin() {
             request.header("s2-basin", &api.basin).json(&batch)
         };
         let plain = Reply::of(request()).await.expect(status);
-        let routed = Reply::of(request().header("origin", "https://app.example")).await;
-        assert_eq!(routed.header("access-control-allow-origin"), Some("*"), "{path}");
-        let has_cors = plain.header("access-control-allow-origin").is_some();
+        let routed = Reply::of(request().header("origin", "http://localhost")).await;
+        assert_eq!(
+            routed.header("access-control-allow-origin"),
+            Some("http://localhost"),
+            "{path}"
+        );
+        let has_cors = plain.header("access-control-expose-headers").is_some();
         assert_eq!(has_cors, !takes_shortcut, "{path}");
         assert_eq!(
             (plain.status, &plain.body),

@@ -47,7 +47,7 @@ async fn append(place: &Place, token: &str) -> Response {
     let request = http_client::new().post(url).bearer_auth(token);
     let request = request
         .header("s2-basin", "realtime")
-        .header("origin", "https://app.example");
+        .header("origin", "http://localhost:3000");
     request
         .json(&json!({"records": [{"body": "a"}]}))
         .send()
@@ -81,11 +81,16 @@ async fn in_memory_it_needs_no_directory_and_answers_like_s2_lite() {
     let response = append(&place, "ignored").await;
     assert_eq!(
         response.headers()["access-control-allow-origin"],
-        "https://app.example"
+        "http://localhost:3000"
     );
     assert_eq!(response.headers()["access-control-allow-credentials"], "true");
     assert_eq!(seq_num(response).await, 0);
     assert_eq!(seq_num(append(&place, "").await).await, 1);
+    for (name, value) in [("origin", "https://site.example"), ("host", "site.example")] {
+        let foreign = http_client::new().get(format!("http://{}/v1/basins", place.address()));
+        let response = foreign.header(name, value).send().await.unwrap();
+        assert_eq!(response.status(), StatusCode::FORBIDDEN, "{name}");
+    }
     for path in ["/health", "/ping"] {
         assert_eq!(place.api().get(path).await, Some((200, "OK".to_owned())));
     }

@@ -20,7 +20,6 @@ use axum::response::{IntoResponse, Response};
 use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
-use millrace_server_service::access::Access;
 use millrace_server_service::operations::durable::DurableError;
 use percent_encoding::percent_decode_str;
 
@@ -28,7 +27,7 @@ pub(crate) use self::headers::EXPOSED_HEADERS;
 pub(crate) use self::read::{asks_for_events, is_direct};
 use super::{App, Call, basin, links};
 use crate::web::failure::Failure;
-use crate::web::{cors, reply};
+use crate::web::reply;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableOptions {
@@ -186,16 +185,6 @@ pub(super) fn basin_of(app: &App, parts: &Parts, of_link: Option<&str>) -> Resul
             )
         })?,
     })
-}
-
-pub(super) fn refuse_foreign_page(access: &Access, app: &App, parts: &Parts) -> Result<(), Failure> {
-    if !access.has_token() && cors::is_from_foreign_page(&app.cors, parts) {
-        return Err(Failure::new(
-            ErrorCode::PermissionDenied,
-            "pages of this origin may not append; list it in cors-origins",
-        ));
-    }
-    Ok(())
 }
 
 impl From<DurableError> for Failure {

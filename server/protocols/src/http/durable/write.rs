@@ -15,9 +15,9 @@ use millrace_server_service::operations::durable::{Appended, DurableError, Post,
 use millrace_server_service::operations::types::CreateBasin;
 use tokio::time::timeout;
 
+use super::StreamRequest;
 use super::headers::{self, EXPECTED_SEQ, PRODUCER_EPOCH, PRODUCER_SEQ, RECEIVED_SEQ, set};
 use super::ingest::{Options, json_array};
-use super::{StreamRequest, refuse_foreign_page};
 use crate::http::links::origin;
 use crate::intake::{BodyBudget, Intake};
 use crate::web::body::{self, Kind, Received};
@@ -139,7 +139,6 @@ pub(super) async fn append(
     budget: &BodyBudget,
     body: Body,
 ) -> Result<Response, Failure> {
-    refuse_foreign_page(&request.call.access, &request.app, &request.parts)?;
     match try_append(request, budget, body).await {
         Err(full) if full.code() == Some(ErrorCode::QuotaExhausted) => {
             Box::pin(unless_stored(request, full)).await
