@@ -11,6 +11,7 @@ use crate::http::durable::{CLOSE, FORK, JSON, get, offset, producer, send};
 use crate::http::support::{Api, Reply, TestNode, events_through};
 
 const RECORD_BYTES_MAX: usize = (1 << 20) - 8;
+const BYTES: (&str, &str) = ("content-type", "application/octet-stream");
 
 /// The name, data and ID of each event.
 fn events(reply: &Reply) -> Vec<[String; 3]> {
@@ -230,10 +231,12 @@ async fn the_paths_after_a_bare_origin_mean_the_default_basin_unless_a_basin_is_
         let request = api
             .client
             .request(method.parse().unwrap(), format!("{}/streams/a%2Fb", api.base));
-        request.header(JSON.0, JSON.1)
+        request.header(BYTES.0, BYTES.1)
     };
-    Reply::of(alias("PUT")).await.expect(201);
-    Reply::of(alias("POST").body("1")).await.expect(204);
+    Reply::of(alias("PUT").header("stream-ttl", "86400"))
+        .await
+        .expect(201);
+    Reply::of(alias("POST").body("[1]")).await.expect(204);
     assert_eq!(Reply::of(alias("GET")).await.json(), json!([1]));
     let default = Api {
         basin: "the-default".into(),
@@ -259,6 +262,30 @@ async fn the_paths_after_a_bare_origin_mean_the_default_basin_unless_a_basin_is_
     let from_sdk = alias("DELETE").header("user-agent", "s2-sdk-rust/0.35.3");
     Reply::of(from_sdk).await.expect(400);
     Reply::of(alias("DELETE")).await.expect(204);
+}
+
+#[tokio::test]
+async fn a_request_of_s2_without_its_basin_leaves_the_default_basin_alone() {
+    let node = TestNode::start(|it| it.default_basin = Some("the-default".into()));
+    let api = Api::on(&node).await;
+    let request = |method: &str, path: String| {
+        let url = format!("{}/{path}", api.base);
+        api.client.request(method.parse().unwrap(), url)
+    };
+    let bytes = request("PUT", "stream/bytes".into());
+    let json = request("PUT", "stream/json".into()).header(JSON.0, JSON.1);
+    for create in [bytes, json.header("stream-ttl", "86400")] {
+        Reply::of(create).await.expect(201);
+    }
+    for (name, status) in [("bytes", 200), ("json", 200), ("missing", 404)] {
+        for method in ["GET", "DELETE", "PUT"] {
+            let reply = Reply::of(request(method, format!("streams/{name}"))).await;
+            reply.expect_error(400, "bad_header");
+        }
+        Reply::of(request("HEAD", format!("stream/{name}")))
+            .await
+            .expect(status);
+    }
 }
 
 #[tokio::test]

@@ -1,16 +1,33 @@
 //! Paths that clients of the protocol put after a bare origin. Both mean `/v1/stream/NAME`:
 //!
 //! - `/streams/NAME`, from TanStack AI, which shows its user no error message of ours.
-//! - `/v1/streams/NAME` without a basin, from `@durable-streams/proxy`, on a node with a default basin. That is an invalid
-//!   request in S2's API, and stays one for S2's SDKs: a wrongly configured one must not delete another basin's stream.
+//! - `/v1/streams/NAME` without a basin, from `@durable-streams/proxy`, on a node with a default basin.
+//!
+//! The second is also a request of S2's API whose `s2-basin` header is missing, which must not act on another basin's stream.
+//! The proxy creates every stream as `application/octet-stream` with a `Stream-TTL`, and that tells the two apart:
+//!
+//! | Request | Is the proxy's |
+//! |---|---|
+//! | `PUT` | if it has a `Stream-TTL` |
+//! | `DELETE`, `GET` without a query | if the stream is such a one |
+//! | `PATCH`, or any from S2's SDKs | never |
+//! | Others | always |
 
 use axum::extract::Request;
-use axum::http::{self, Method, Uri, header};
+use axum::http::request::Parts;
+use axum::http::{self, HeaderName, HeaderValue, Method, Uri, header};
+use millrace_api::durable::Expiry;
+use millrace_api::error::ErrorCode;
 use millrace_server_service::clusters::CREDENTIAL;
 
+use super::StreamRequest;
+use super::headers::TTL;
 use crate::http::{App, basin, headers};
+use crate::web::failure::Failure;
 
 const PREFIX: &str = "/streams/";
+/// Marks a request that only its stream tells from one of S2's API. As a header, it also reaches another location.
+const AMBIGUOUS: HeaderName = HeaderName::from_static("millrace-ambiguous");
 
 /// The escaped stream name, if the path has the form of an alias.
 pub(super) fn name_in(path: &str) -> Option<&str> {
@@ -35,9 +52,17 @@ pub(in crate::http) fn resolve(request: &mut Request, app: &App) {
         return;
     }
     let (mut parts, body) = std::mem::take(request).into_parts();
-    if parts.uri.path().starts_with(PREFIX)
-        || (app.durable.default_basin.is_some() && basin::in_host(&parts, app).is_none())
-    {
+    let is_s2s_path = !parts.uri.path().starts_with(PREFIX);
+    let may_be_from_proxy = || {
+        app.durable.default_basin.is_some()
+            && basin::in_host(&parts, app).is_none()
+            && (parts.method != Method::PUT || parts.headers.contains_key(TTL))
+    };
+    if !is_s2s_path || may_be_from_proxy() {
+        let is_plain_get = parts.method == Method::GET && parts.uri.query().is_none();
+        if is_s2s_path && (parts.method == Method::DELETE || is_plain_get) {
+            parts.headers.insert(AMBIGUOUS, HeaderValue::from_static("1"));
+        }
         let mut uri = parts.uri.clone().into_parts();
         let rest = uri
             .path_and_query
@@ -50,4 +75,29 @@ pub(in crate::http) fn resolve(request: &mut Request, app: &App) {
         }
     }
     *request = Request::from_parts(parts, body);
+}
+
+pub(super) fn is_ambiguous(request: &Parts) -> bool {
+    request.headers.contains_key(AMBIGUOUS)
+}
+
+/// A missing stream is refused too, because a client of S2's API would take 404 to mean that its own stream is gone.
+pub(super) async fn require_proxy_stream(request: &StreamRequest) -> Result<(), Failure> {
+    let state = request.call.access.durable_state(&request.basin, &request.stream);
+    let is_of_proxy = match state.await {
+        Ok(state) => {
+            let settings = state.settings();
+            matches!(settings.expiry, Some(Expiry::TtlSecs(_)))
+                && settings.content_type.to_string() == "application/octet-stream"
+        }
+        Err(error) => match error.code() {
+            Some(ErrorCode::StreamNotFound | ErrorCode::BasinNotFound) => false,
+            _ => return Err(error.into()),
+        },
+    };
+    if is_of_proxy {
+        Ok(())
+    } else {
+        Err(basin::missing())
+    }
 }

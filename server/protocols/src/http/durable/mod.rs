@@ -132,6 +132,9 @@ async fn dispatch(app: App, parts: Parts, body: Body) -> Result<Response, Failur
     request.call.access.read_key(&request.parts.headers)?;
     let (access, basin, stream) = (&request.call.access, &request.basin, &request.stream);
     // All but appends are boxed, to keep their future small.
+    if alias::is_ambiguous(&request.parts) {
+        Box::pin(alias::require_proxy_stream(&request)).await?;
+    }
     match request.parts.method {
         Method::POST => write::append(&request, &budget, body).await,
         Method::PUT => Box::pin(write::create(&request, &budget, body)).await,
