@@ -7,9 +7,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::thread;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use bytesize::ByteSize;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use millrace_api::name::LocationName;
 use millrace_server::admin::endpoint::reachable;
 use millrace_server::output;
@@ -205,8 +205,20 @@ pub fn run(mut args: DevArgs) -> anyhow::Result<()> {
     if args.nodes > 1 {
         run_cluster(args)
     } else {
+        if !args.ephemeral && args.auth.is_none() {
+            args.auth = auth_from_environment()?;
+        }
         run_node(args.into())
     }
+}
+
+/// The one variable that a single node reads, because ignoring it would leave the node open.
+fn auth_from_environment() -> anyhow::Result<Option<AuthMode>> {
+    let mode = std::env::var_os("MILLRACE_AUTH").map(|value| {
+        AuthMode::from_str(&value.to_string_lossy(), false)
+            .map_err(|_| anyhow!("MILLRACE_AUTH must be `tokens` or `none` (got {value:?})"))
+    });
+    mode.transpose()
 }
 
 /// There is no data to save, so nothing is gained by waiting for clients.

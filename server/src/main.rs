@@ -90,8 +90,8 @@ enum Command {
     /// Start a node with default settings, for evaluation and development
     ///
     /// Streams and metadata are stored in the data directory and persist across restarts. Prints example
-    /// commands. A single node reads no settings from MILLRACE_* variables or a config file; the nodes of
-    /// --nodes inherit the variables.
+    /// commands. A single node reads no config file, and of the MILLRACE_* settings only MILLRACE_AUTH, or none
+    /// with --ephemeral. The nodes of --nodes inherit the variables.
     Dev(Box<DevArgs>),
     /// Start a node configured by flags, environment variables or a TOML file
     ///

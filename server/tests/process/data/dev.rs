@@ -7,6 +7,10 @@ use crate::support::Scratch;
 
 /// Starts `dev` in the shell's directory, on a loopback address that no other test uses.
 async fn start(args: &str, last_line: &str) -> (Shell, Process) {
+    start_with("", args, last_line).await
+}
+
+async fn start_with(variables: &str, args: &str, last_line: &str) -> (Shell, Process) {
     let shell = Shell {
         scratch: Scratch::new("dev").unwrap(),
         url: String::new(),
@@ -14,7 +18,7 @@ async fn start(args: &str, last_line: &str) -> (Shell, Process) {
         proxy_name: "test",
     };
     shell.ok("printf %040d 7 > token").await;
-    let mut command = shell.command(&format!("exec $M dev {args}"));
+    let mut command = shell.command(&format!("{variables} exec $M dev {args}"));
     let mut process = Process::spawn(&mut command, &shell.scratch.path().join("log")).unwrap();
     process.logged(last_line).await.unwrap();
     (shell, process)
@@ -81,4 +85,17 @@ async fn commands_find_a_node_in_memory_by_the_exported_url() {
         ran.says("no node is running"),
         "S2's endpoint may be another server"
     );
+}
+
+#[tokio::test]
+async fn a_single_node_takes_auth_from_the_environment() {
+    let args = "--http-addr 127.0.63.9:18080";
+    let (shell, mut dev) = start_with("MILLRACE_AUTH=tokens", args, "Ctrl-C").await;
+    let ran = shell
+        .run("curl -s -o /dev/null -w %{http_code} http://127.0.63.9:18080/v1/basins")
+        .await;
+    dev.terminate().await.unwrap();
+    ran.assert_prints("401");
+    let misspelled = format!("MILLRACE_AUTH=token timeout 60 $M dev {args}");
+    shell.run(&misspelled).await.assert_fails("`tokens` or `none`");
 }
