@@ -8,10 +8,12 @@ use std::path::Path;
 use millrace_api::id::NodeId;
 use millrace_metadata::id::{ClusterId, DirectoryId};
 use millrace_metadata::record::Security;
+use millrace_metadata::state::table::SecurityTable;
+use millrace_metadata::version::Feature;
 use millrace_raft::offline::Founder;
 pub use millrace_server_backup::restore::{Gap, Request, RestoreError, Scope, Step, Tokens};
 
-use millrace_server_backup::restore::{Layout, Place, Plan};
+use millrace_server_backup::restore::{Filled, Layout, Place, Plan};
 use millrace_server_base::env::Env;
 
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
@@ -51,6 +53,7 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
     let data_dir = path.map(|path| begin(path, cell)).transpose()?;
     let filled = plan.copy().await?;
     (request.report)(Step::WritingMetadata);
+    let keeps_tokens = keep_requiring_tokens(config, &filled)?;
     match (config.metadata, &data_dir, &filled.stores.store) {
         (MetadataMode::Disk, Some(data_dir), _) => {
             let founder = founder(config.cluster.as_ref(), env);
@@ -72,19 +75,56 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         bytes: filled.bytes,
         expired_streams: filled.expired_streams,
         awaited_disks: layout.other_disks(),
-        unprotected: unprotected(config, &filled.security, filled.rows.reader().security()?),
+        unprotected: unprotected(
+            config,
+            &filled.security,
+            filled.rows.reader().security()?,
+            keeps_tokens,
+        ),
         is_detached: filled.rows.reader().account()?.is_some(),
         gaps: filled.gaps,
         tokens: filled.tokens,
     })
 }
 
+/// Makes the restored node require tokens if the original did, unless it has `auth = none`. Returns whether it will.
+///
+/// A node normally learns that from its root token, but one basin is restored without it.
+fn keep_requiring_tokens(config: &NodeConfig, filled: &Filled) -> Result<bool, RestoreError> {
+    if !filled.security.tokens || (config.kept_auth.is_none() && !config.auth.requires_tokens()) {
+        return Ok(false);
+    }
+    let state = filled.rows.reader();
+    if state.security()?.is_some() || state.at_once(|state| state.has_had_root_token())? {
+        return Ok(true);
+    }
+    if !state.version()?.has(Feature::RecordedSecurity) {
+        return Ok(false);
+    }
+    let security = Security {
+        tokens: true,
+        ..Security::default()
+    };
+    filled
+        .rows
+        .edit(|txn| {
+            txn.write::<SecurityTable>(&(), &security);
+            Ok(true)
+        })
+        .map_err(RestoreError::from)
+}
+
 /// A cluster enforces the settings in its metadata too, and a standalone node only its own.
-fn unprotected(config: &NodeConfig, original: &Security, recorded: Option<Security>) -> Vec<&'static str> {
+fn unprotected(
+    config: &NodeConfig,
+    original: &Security,
+    recorded: Option<Security>,
+    keeps_tokens: bool,
+) -> Vec<&'static str> {
     let recorded = recorded.filter(|_| config.cluster.is_some()).unwrap_or_default();
     let now = crate::security::configured(config).with(&recorded);
     let lost = [
-        (original.tokens && !now.tokens, "auth = tokens"),
+        (original.tokens && !now.tokens && !keeps_tokens, "auth = tokens"),
         (original.metrics && !now.metrics, "auth-metrics"),
         (original.audit.is_some() && now.audit.is_none(), "audit"),
     ];

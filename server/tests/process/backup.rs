@@ -240,7 +240,7 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
     let open = dir.join("open").display().to_string();
     let mut command = millrace(&["restore", "--from", &target, "--data-dir", &open]);
     support::run(&mut command).await.assert_fails("--tokens revoke");
-    command.arg("--tokens=keep");
+    command.args(["--tokens=keep", "--auth=none"]);
     let ran = support::run(command.env("TMPDIR", "/proc/none"))
         .await
         .assert_ok();
@@ -314,8 +314,8 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
     );
     server.stop().await?;
 
-    // One basin gets a root token of its own, and its rewritten object still decrypts.
-    let part = with_tokens(dir, "part");
+    // One basin still needs tokens, gets a root token of its own, and its rewritten object still decrypts.
+    let part = Node::local(dir, "part");
     let server = restore_to(&part, &target, &["--basin", SECRET_BASIN]).await?;
     let read = |token: &str| {
         Caller(&server, token)

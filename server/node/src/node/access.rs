@@ -73,10 +73,13 @@ pub fn settle_unset(config: &mut NodeConfig, meta: &Meta) -> Result<(), AccessEr
         return Ok(());
     };
     let has_had_tokens = security::has_had_tokens(meta)?;
-    // A standalone node that has just been given cluster settings, or a restored one, has recorded no choice yet.
-    let is_alone = config.cluster.is_none()
-        || (meta.members().len() == 1 && meta.state().security().map_err(MetaError::from)?.is_none());
-    if has_had_tokens && is_alone {
+    let recorded = meta.state().security().map_err(MetaError::from)?;
+    let keeps_tokens = match config.cluster {
+        None => has_had_tokens || recorded.is_some_and(|it| it.tokens),
+        // A standalone node that has just been given cluster settings, or a restored one, has recorded no choice yet.
+        Some(_) => has_had_tokens && meta.members().len() == 1 && recorded.is_none(),
+    };
+    if keeps_tokens {
         tracing::info!("requiring access tokens, as this node has before; set auth = none to turn that off");
         config.auth = kept.clone();
     }
