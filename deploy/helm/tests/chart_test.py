@@ -408,7 +408,8 @@ class Restore(Case):
         source = Release("source")
         self.install(source, 1)
         create = f"backup create --json --to {bucket('backups')}"
-        restore = {"from": bucket("backups"), "args": ["--at", json.loads(source.operate(create))["id"]]}
+        first = json.loads(source.operate(create))["id"]
+        restore = {"from": bucket("backups"), "tokens": "revoke", "args": ["--at", first]}
         records = source.acknowledged
         source.append()
         source.operate(create)

@@ -97,6 +97,7 @@ fn the_bound_on_the_encoded_length_holds_for_the_largest_values() {
             entries: vec![entry; count],
             forgotten: Some(u64::MAX),
             stream_seq: Some(vec![0; 256]),
+            key_check: Some(u64::MAX),
         };
         assert!(table.encode().len() <= table.encoded_len_max());
     }

@@ -198,7 +198,7 @@ async fn is_copied(copier: CopyPath, harm: Harm) -> bool {
         Harm::FlippedBit => bytes[first.index_offset() as usize - 1] ^= 1,
         Harm::Truncated => bytes.truncate(second.index_offset() as usize - 1),
         Harm::SwappedRuns => {
-            bytes[first.offset as usize..second.end() as usize].rotate_left(first.bytes() as usize)
+            bytes[first.offset as usize..second.end() as usize].rotate_left(first.bytes() as usize);
         }
         Harm::OtherObject => bytes = other.payload.to_bytes().to_vec(),
     }

@@ -92,7 +92,7 @@ pub async fn detach(rows: &Rows, layout: &Layout, now_ms: u64) -> Result<(), Res
                 .await?;
             }
             Family::Streams => {
-                edit::<Streams>(rows, &[], |txn, _, stream| close(txn, stream, now_ms)).await?
+                edit::<Streams>(rows, &[], |txn, _, stream| close(txn, stream, now_ms)).await?;
             }
             Family::SegmentObjects => {
                 edit::<SegmentObjects>(rows, &[], |txn, id, row| {

@@ -791,7 +791,8 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub backup_keep: Option<Duration>,
 
-    /// Time in which the scheduled backups read and check every file in their target [default: never]
+    /// Time in which the scheduled backups read and check every file in their target [default:
+    /// --backup-keep, at most 30d]
     ///
     /// Each backup reads its share, and copies a damaged file again. From 1s to 365d. Requires --backup.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_BACKUP_VERIFY_EVERY",

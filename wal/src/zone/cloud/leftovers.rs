@@ -82,7 +82,7 @@ impl Bucket<'_> {
                 Listed::Declined(why) if self.keeps_versions && listing.is_of_versions() => {
                     leftovers.push(Leftover::Unconfirmed(format!(
                         "{what}, which the bucket keeps but does not list ({why}); {remedy}"
-                    )))
+                    )));
                 }
                 Listed::Declined(why) => {
                     leftovers.push(Leftover::Unchecked(format!(
