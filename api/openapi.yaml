@@ -739,7 +739,7 @@ paths:
               properties:
                 wait: {type: integer, minimum: 0, default: 20, description: "Seconds to wait for work, of which 55 are used at most."}
                 lease_secs: {type: integer, minimum: 1, maximum: 3600, default: 30}
-                count: {type: integer, minimum: 1, default: 1000, description: The most records in the job.}
+                count: {type: integer, minimum: 1, default: 1000, description: The most records in the job. Those of a failed job are retried one at a time.}
       responses:
         "200":
           description: A job.
@@ -751,6 +751,7 @@ paths:
       operationId: ack
       tags: [queues]
       summary: Commit a stream's position and end its lease
+      description: If `next` is the committed position, this counts as a failure.
       security: [{token: [read, append]}]
       parameters:
         - $ref: "#/components/parameters/BasinHeader"
@@ -839,6 +840,15 @@ paths:
                     properties:
                       stream: {$ref: "#/components/schemas/StreamName"}
                       next: {type: integer, format: int64, description: Omit it to keep the position.}
+                expected:
+                  type: object
+                  description: |
+                    Only with exactly one stream: its values in the queue's list. If the stream was deleted or its position
+                    has changed since, nothing changes and the error is 409 `position_changed`.
+                  required: [tag, next]
+                  properties:
+                    tag: {type: string}
+                    next: {type: integer, format: int64}
       responses:
         "200":
           description: The streams that are unchanged.
@@ -1203,12 +1213,12 @@ components:
       required: [stream, tag, records, next, lease, attempt, skipped, closed]
       properties:
         stream: {$ref: "#/components/schemas/StreamName"}
-        tag: {type: string, description: Distinguishes the stream from earlier ones of its name.}
-        records: {type: array, description: Without commands., items: {$ref: "#/components/schemas/SequencedRecord"}}
+        tag: {type: string, description: "With the name and a sequence number, it identifies a record, also after a deletion or a restore."}
+        records: {type: array, description: Without commands. It can be empty., items: {$ref: "#/components/schemas/SequencedRecord"}}
         next: {type: integer, format: int64, description: The position that acknowledges the whole job.}
         lease: {type: string}
         attempt: {type: integer, minimum: 1}
-        skipped: {type: integer, format: int64, description: Records that were removed before their delivery.}
+        skipped: {type: integer, format: int64, description: "Records, other than commands, that were removed before their delivery."}
         closed: {type: boolean, description: The job reaches the stream's close.}
     SeekResponse:
       type: object
@@ -1224,7 +1234,7 @@ components:
               reason: {type: string, enum: [not_found, leased, beyond_tail]}
     QueuePage:
       type: object
-      required: [counts, streams, next_start_after]
+      required: [counts, skipped, streams, next_start_after]
       properties:
         counts:
           type: object
@@ -1235,6 +1245,7 @@ components:
             leased: {type: integer, format: int64}
             delayed: {type: integer, format: int64}
             parked: {type: integer, format: int64}
+        skipped: {type: integer, format: int64, description: "Records that were removed before they were handled, since the queue's creation."}
         next_start_after: {type: [string, "null"], description: Null on the last page.}
         streams:
           type: array
@@ -1243,10 +1254,13 @@ components:
             required: [stream, tag, next, tail, state, attempts, error]
             properties:
               stream: {$ref: "#/components/schemas/StreamName"}
-              tag: {type: string}
+              tag: {type: string, description: Distinguishes the stream from earlier ones of its name.}
               next: {type: integer, format: int64, description: The committed position.}
               tail: {type: integer, format: int64}
-              state: {type: string, enum: [idle, ready, leased, delayed, parked]}
+              state:
+                type: string
+                description: A stream whose lease or delay is over is ready.
+                enum: [idle, ready, leased, delayed, parked]
               attempts: {type: integer, description: Failures since the last progress.}
               error: {type: [string, "null"]}
     StreamInfo:

@@ -437,6 +437,14 @@ bugs! {
     QueueRestoreKeepsPosition => "queue-restore-keeps-position",
     /// Records that a forced recovery adds to a stream reach its queues.
     QueueRecoveryWithoutRow => "queue-recovery-without-row",
+    /// A queue counts the records that are removed before a worker has handled them.
+    QueueRemovalUncounted => "queue-removal-uncounted",
+    /// The records of a failed job are retried one at a time.
+    QueueRetriesWholeJob => "queue-retries-whole-job",
+    /// An acknowledgement without progress counts as a failure.
+    QueueStalledAckIsFree => "queue-stalled-ack-is-free",
+    /// A record that reuses the sequence number of a lost one is delivered with another tag.
+    QueueRestoreKeepsTag => "queue-restore-keeps-tag",
     /// An account frees a basin's name only when its cluster has purged the basin.
     NameFreedWhileDeleting => "name-freed-while-deleting",
     /// Mirroring the directory of basins changes no basin.

@@ -58,6 +58,7 @@ error_codes! {
     NotImplemented "not_implemented" 501 final none;
     Other "other" 500 retry maybe;
     PermissionDenied "permission_denied" 403 final none;
+    PositionChanged "position_changed" 409 final none;
     QuotaExhausted "quota_exhausted" 403 final none;
     RateLimited "rate_limited" 429 retry none;
     RequestTimeout "request_timeout" 408 retry maybe;

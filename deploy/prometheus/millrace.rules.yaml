@@ -132,6 +132,14 @@ groups:
           description: Retention may have been late, or storage usage wrong. This is a bug; report the error in the node's log.
           runbook: docs/operate/scaling.md#background-tasks
 
+      - alert: MillraceQueueSkippedRecords
+        expr: max by (namespace, job) (increase(millrace_queue_skipped_records_total{job=~".*millrace.*"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Records in {{ $labels.job }} were removed before a queue's worker had handled them
+          description: The log names the queue. Fix its workers or parked streams, or keep its records for longer.
+          runbook: docs/guides/queues.md#when-records-are-removed
+
       - alert: MillraceCpuSaturated
         expr: millrace_busy_ratio{job=~".*millrace.*"} > 0.9
         for: 15m

@@ -43,9 +43,9 @@ pub use import::{
 };
 pub use layout::ConfigLayout;
 pub use queue::{
-    AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, InvalidLease, Lease, ListQueuedResponse,
-    QueueCounts, QueueSpec, QueueStatus, QueuedStream, RefusedSeek, SeekRefusal, SeekRequest, SeekResponse,
-    SeekTarget,
+    AckRequest, ClaimRequest, Claimed, ExpectedPosition, ExtendRequest, FailRequest, InvalidLease, Lease,
+    ListQueuedResponse, QueueCounts, QueueSpec, QueueStatus, QueuedStream, RefusedSeek, SeekRefusal,
+    SeekRequest, SeekResponse, SeekTarget,
 };
 pub use read::{ReadBatch, SequencedRecord, write_claimed, write_read_batch};
 pub use resource::{

@@ -98,14 +98,14 @@ pub struct ClaimRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claimed {
     pub stream: StreamName,
-    /// Distinguishes the stream from earlier ones of its name.
+    /// With the name and a sequence number, it identifies a record, also after a deletion or a restore.
     pub tag: String,
     /// The position that acknowledges this whole delivery.
     pub next: SeqNum,
     pub lease: Lease,
     /// From 1.
     pub attempt: u32,
-    /// Records that were trimmed or had expired before their delivery.
+    /// Records, other than commands, that were trimmed or had expired before their delivery.
     pub skipped: u64,
     /// The delivery includes the stream's close.
     pub closed: bool,
@@ -140,6 +140,17 @@ pub struct FailRequest {
 #[serde(deny_unknown_fields, expecting = "an object with `streams`")]
 pub struct SeekRequest {
     pub streams: Vec<SeekTarget>,
+    /// Only with exactly one stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expected: Option<ExpectedPosition>,
+}
+
+/// The values of a [`QueuedStream`]. If they have changed, a seek fails with `position_changed`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `tag` and `next`")]
+pub struct ExpectedPosition {
+    pub tag: String,
+    pub next: SeqNum,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -210,6 +221,9 @@ words! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListQueuedResponse {
     pub counts: QueueCounts,
+    /// Records that were removed before they were handled, since the queue's creation.
+    #[serde(default)]
+    pub skipped: u64,
     pub streams: Vec<QueuedStream>,
     /// The `start_after` of the next page; `None` on the last one.
     pub next_start_after: Option<String>,

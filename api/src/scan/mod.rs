@@ -116,6 +116,18 @@ impl Iterator for RecordScanner<'_> {
 
 impl std::iter::FusedIterator for RecordScanner<'_> {}
 
+/// The sequence numbers of the command records in `parts`.
+pub fn command_seq_nums(parts: &[Bytes]) -> Result<Vec<SeqNum>, ScanError> {
+    let mut found = Vec::new();
+    for part in parts {
+        let mut records = RecordScanner::new(part);
+        while let Some((span, fields)) = records.next_fields().transpose()? {
+            found.extend(fields.has_empty_name.then_some(span.seq_num));
+        }
+    }
+    Ok(found)
+}
+
 /// The slices of `parts` that remain without their command records.
 pub fn without_commands(parts: &[Bytes]) -> Result<Vec<Bytes>, ScanError> {
     let mut kept = Vec::with_capacity(parts.len());

@@ -77,7 +77,7 @@ impl ClaimOptions {
         self
     }
 
-    /// The most records in a job. Default: 1,000.
+    /// The most records in a job. Default: 1,000. The records of a failed job are retried one at a time.
     pub fn count(mut self, count: u32) -> Self {
         self.count = Some(count);
         self
@@ -90,9 +90,9 @@ impl ClaimOptions {
 pub struct Job {
     /// The stream's name, as the worker's token sees it.
     pub stream: String,
-    /// Distinguishes the stream from earlier ones of its name. With the name and a sequence number, it identifies a record.
+    /// With the name and a sequence number, it identifies a record, also after a deletion or a restore.
     pub tag: String,
-    /// The records, without commands. Empty if the job only reports `skipped` or `closed`.
+    /// The records, without commands. It can be empty, as when the job only reports `skipped` or `closed`.
     pub records: Vec<SequencedRecord>,
     /// The position that acknowledges the whole job.
     pub next: SeqNum,
@@ -100,7 +100,7 @@ pub struct Job {
     pub lease: String,
     /// 1, plus the failures since the stream's last progress.
     pub attempt: u32,
-    /// The number of records that were trimmed or had expired before they could be delivered.
+    /// The number of records, other than commands, that were trimmed or had expired before they could be delivered.
     pub skipped: u64,
     /// Whether the stream was [closed](Stream::close) after these records.
     pub closed: bool,
@@ -222,7 +222,7 @@ impl Queue {
     }
 
     /// Commits `next` as the stream's position, and ends the lease. That is usually [`Job::next`], but it can be anywhere
-    /// from the committed position to the stream's tail.
+    /// up to the stream's tail. If it is the committed position, the job has [failed](Self::fail).
     ///
     /// # Errors
     /// `lease_lost` if the lease has ended. If [`Error::may_have_happened`] is true, this call may have ended it.

@@ -1,6 +1,6 @@
 //! Inspecting a queue, and moving its positions.
 
-use millrace_api::grpc::{ListQueuedRequest, SeekRequest, SeekTarget};
+use millrace_api::grpc::{ExpectedPosition, ListQueuedRequest, SeekRequest, SeekTarget};
 
 use super::Queue;
 use crate::retry::Safety;
@@ -12,7 +12,7 @@ use crate::{Error, SeqNum, rpc};
 pub enum StreamState {
     /// All its records are acknowledged.
     Idle,
-    /// It waits for a worker.
+    /// It waits for a worker, also after its lease or delay has ended.
     Ready,
     /// A worker has it.
     Leased,
@@ -68,6 +68,8 @@ pub struct QueuePage {
     pub delayed: u64,
     /// The number of [parked](StreamState::Parked) streams.
     pub parked: u64,
+    /// The number of records that were removed before a worker had handled them, since the queue's creation.
+    pub skipped: u64,
     /// The streams of this page. It can be empty although more follow.
     pub streams: Vec<QueuedStream>,
     /// The `start_after` of the next page, or `None` on the last one.
@@ -107,6 +109,7 @@ impl Queue {
             leased: page.leased,
             delayed: page.delayed,
             parked: page.parked,
+            skipped: page.skipped,
             streams: streams.collect::<Result<_, Error>>()?,
             next_start_after: page.next_start_after,
         })
@@ -118,6 +121,28 @@ impl Queue {
     /// # Errors
     /// [`Error::Invalid`] if the stream does not exist, a worker has it, or `next` is beyond its tail.
     pub async fn seek(&self, stream: &str, next: Option<SeqNum>) -> Result<(), Error> {
+        self.seek_expecting(stream, next, None).await
+    }
+
+    /// Like [`seek`](Self::seek), but only if the stream and its position are still as they were listed. To skip the record
+    /// at which a stream is parked, pass `Some(stream.next + 1)`. A server before 0.2.0 ignores the condition.
+    ///
+    /// # Errors
+    /// `position_changed` if they are not, and otherwise as for [`seek`](Self::seek).
+    pub async fn seek_if_unchanged(&self, stream: &QueuedStream, next: Option<SeqNum>) -> Result<(), Error> {
+        let expected = ExpectedPosition {
+            tag: stream.tag.clone(),
+            next: stream.next,
+        };
+        self.seek_expecting(&stream.name, next, Some(expected)).await
+    }
+
+    async fn seek_expecting(
+        &self,
+        stream: &str,
+        next: Option<SeqNum>,
+        expected: Option<ExpectedPosition>,
+    ) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let streams = vec![SeekTarget {
             stream: stream.to_owned(),
@@ -132,6 +157,7 @@ impl Queue {
                     basin,
                     queue,
                     streams,
+                    expected,
                 },
                 call,
             )

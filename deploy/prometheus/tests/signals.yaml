@@ -169,6 +169,20 @@ tests:
           - {labels: '{alertname="MillraceStreamIndexWrong",severity="warning",job="millrace",instance="a"}', value: 1}
       - {expr: *firing, eval_time: 70m}
 
+  - name: skipped records alert once for a cluster
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'millrace_queue_skipped_records_total{job="millrace",instance="a"}', values: 0x4 3x90}
+      - {series: 'millrace_queue_skipped_records_total{job="millrace",instance="b"}', values: 0x4 3x90}
+      - {series: 'millrace_queue_skipped_records_total{job="millrace-earlier",instance="c"}', values: 7x95}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="MillraceQueueSkippedRecords",severity="warning",job="millrace"}', value: 1}]
+      - {expr: *firing, eval_time: 70m}
+
   - name: saturation
     interval: 1m
     input_series:

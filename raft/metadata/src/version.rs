@@ -152,6 +152,12 @@ features! {
     KeptBasinSettings since 7,
     /// A new encrypted stream accepts only the key of its first records.
     KeyChecks since 7,
+    /// A seek can depend on the stream's position.
+    ConditionalSeeks since 7,
+    /// Claims, acknowledgements and failures say where a job and its stream end.
+    QueueJobEnds since 7,
+    /// Queues count the records that are removed unhandled, and flushes say which records are commands.
+    QueueSkips since 7,
 }
 
 impl Version {

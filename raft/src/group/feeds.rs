@@ -2,7 +2,9 @@
 
 use millrace_api::id::StreamId;
 use millrace_api::segment::SegmentObjectId;
-use millrace_metadata::state::table::{QueueRows, SegmentObjects, Streams, Table};
+use millrace_metadata::record::prefix_tree::Tree;
+use millrace_metadata::record::queue::QUEUE_TREE;
+use millrace_metadata::state::table::{PrefixNodes, QueueRows, SegmentObjects, Streams, Table};
 use tokio::sync::watch;
 
 use super::Meta;
@@ -31,6 +33,14 @@ impl Meta {
             .machine
             .feeds()
             .follow_under::<QueueRows>(QueueRows::PREFIX, |_, _| true)
+    }
+
+    /// Follows the creation and deletion of queues. The trees name their basins.
+    pub fn changed_queue_prefixes(&self) -> ChangeFeed<(Tree, Vec<u8>)> {
+        self.shared
+            .machine
+            .feeds()
+            .follow_under::<PrefixNodes>(PrefixNodes::PREFIX, |(tree, _), _| tree.number == QUEUE_TREE)
     }
 
     /// Signals that the rows of queues may have changed.

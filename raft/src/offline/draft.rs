@@ -46,7 +46,7 @@ impl Draft {
         let mut txn = Txn::new(self);
         let result = edit(&mut txn)?;
         if !planted(Bug::QueueRecoveryWithoutRow) {
-            queue::follow(&mut txn)?;
+            queue::follow(&mut txn, None)?;
         }
         update_index(&mut txn)?;
         self.commit(txn.into_changes())?;

@@ -84,10 +84,19 @@ fn queue() -> Script {
     let fail = QueueChange::Fail {
         lease,
         error: "no".into(),
+        tail: Some(5),
     };
     let ends = [
-        QueueChange::Ack { lease, next: 2 },
-        QueueChange::Ack { lease, next: 2 },
+        QueueChange::Ack {
+            lease,
+            next: 2,
+            tail: None,
+        },
+        QueueChange::Ack {
+            lease,
+            next: 2,
+            tail: Some(5),
+        },
         fail.clone(),
         fail,
     ];
@@ -96,6 +105,7 @@ fn queue() -> Script {
             QueueChange::Claim {
                 nonce,
                 lease_ms: 1000,
+                job_len: 3,
             },
             end,
         ];

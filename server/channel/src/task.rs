@@ -208,6 +208,8 @@ enum Event {
     Evict,
     /// Some channel may have another owner.
     Channels,
+    /// A new queue may have to learn of unflushed records.
+    Queues,
     Stop,
 }
 
@@ -228,7 +230,6 @@ impl ChannelTask {
         // The previous owner's last prompt events and wake-ups may be lost.
         if self.watching.has_watches() {
             self.state.flush_records_soon();
-            self.watching.note_recovered(&mut self.state);
         }
         loop {
             let deadline = self.deadline(idle_at, now);
@@ -298,7 +299,7 @@ impl ChannelTask {
                     self.go_on_with_arrived(now);
                 }
                 Event::Evict => self.state.evict(),
-                Event::Deadline => {}
+                Event::Deadline | Event::Queues => {}
                 Event::Channels if planted(Bug::WithdrawnInAnyEpoch) => {}
                 Event::Channels => {
                     if let Some(later) = self.later_epoch() {
@@ -314,6 +315,7 @@ impl ChannelTask {
             self.advance_departures(now);
             self.flush_if_due(now);
             self.carry_out();
+            self.watching.note_unflushed(&mut self.state);
             self.stats.set_unflushed(self.state.unflushed_bytes());
         }
     }
@@ -361,6 +363,7 @@ impl ChannelTask {
                 _ => Event::Requests,
             },
             () = tokio::task::yield_now(), if self.state.has_to_evict() => Event::Evict,
+            () = self.watching.may_have_unnoted() => Event::Queues,
         }
     }
 

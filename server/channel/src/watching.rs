@@ -6,21 +6,27 @@
 //! An event waits for the acknowledgement. Durability is not enough, because a withdrawn move discards durable records.
 
 use std::collections::hash_map::Entry;
+use std::future::pending;
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, StreamId};
 use millrace_metadata::error::StoreError;
+use millrace_metadata::record::prefix_tree::Tree;
 use millrace_metadata::record::tenant::Shares;
 use millrace_metadata::record::watch::Identity;
 use millrace_raft::group::Meta;
-use rustc_hash::FxHashMap;
+use millrace_raft::store::changed::{ChangeFeed, Changed};
+use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::watch;
 
 use crate::acked_tails::{AckedTails, QueueKey};
 use crate::prompt::PromptEvents;
 use crate::state::ChannelState;
-use crate::streamlet::Streamlet;
+use crate::streamlet::{Streamlet, Streamlets};
+
+/// Streams whose queues one turn of the channel looks up, so that appends go on meanwhile.
+const NOTED_PER_TURN: usize = 64;
 
 /// What a streamlet knows of its watches.
 #[derive(Default)]
@@ -47,6 +53,11 @@ pub struct Watching {
     has_watches: bool,
     /// The revisions of the basins that were asked for in this generation.
     revisions: FxHashMap<BasinId, Option<u64>>,
+    queue_prefixes: ChangeFeed<(Tree, Vec<u8>)>,
+    /// The generation in which `queue_prefixes` was last taken.
+    noted_generation: u64,
+    /// Streams with unflushed records of which a queue may not know.
+    unnoted: Vec<StreamId>,
 }
 
 impl Watching {
@@ -54,6 +65,9 @@ impl Watching {
         let mut changed = meta.watches_changed();
         changed.mark_changed();
         Self {
+            queue_prefixes: meta.changed_queue_prefixes(),
+            noted_generation: 0,
+            unnoted: Vec::new(),
             meta,
             events,
             tails,
@@ -103,22 +117,62 @@ impl Watching {
         }
     }
 
-    /// Notes the tails that a takeover has recovered, so that their queues do not depend on its flush.
-    pub(crate) fn note_recovered(&mut self, state: &mut ChannelState) {
-        if self.meta.state().watch_totals().is_ok_and(|it| it.queues == 0) {
+    /// Resolves when [`Self::note_unflushed`] may have something to do. Cancel safe.
+    pub(crate) async fn may_have_unnoted(&mut self) {
+        if !self.unnoted.is_empty() || self.noted_generation != self.generation {
+            return tokio::task::yield_now().await;
+        }
+        match self.changed.changed().await {
+            Ok(()) => self.changed.mark_changed(),
+            Err(_) => pending().await,
+        }
+    }
+
+    /// Notes some of the tails that no acknowledgement has noted, so that their queues do not wait for a flush: those that
+    /// a takeover has recovered, and those that were acknowledged before this node knew of a new queue.
+    pub(crate) fn note_unflushed(&mut self, state: &mut ChannelState) {
+        self.has_watches();
+        let streams = state.streams_mut();
+        if self.noted_generation != self.generation {
+            self.find_unnoted(streams);
+        }
+        if self.unnoted.is_empty() {
             return;
         }
-        for (stream, streamlet) in state.streams_mut() {
-            if streamlet.is_undecided || streamlet.tail() == streamlet.flushed() {
+        for stream in self
+            .unnoted
+            .split_off(self.unnoted.len().saturating_sub(NOTED_PER_TURN))
+        {
+            let Some(streamlet) = streams.get_mut(&stream).filter(|it| !it.is_undecided) else {
                 continue;
-            }
-            if let Err(error) = self.update(*stream, &mut streamlet.watchers) {
+            };
+            if let Err(error) = self.update(stream, &mut streamlet.watchers) {
                 tracing::error!(%stream, %error, "failed to read the queues of a stream");
             }
             for queue in streamlet.watchers.watched.iter().flat_map(|it| &it.queues) {
-                self.tails.note(*queue, *stream, streamlet.tail().seq_num);
+                self.tails.note(*queue, stream, streamlet.tail().seq_num);
             }
         }
+    }
+
+    fn find_unnoted(&mut self, streams: &Streamlets) {
+        self.noted_generation = self.generation;
+        let basins: Option<FxHashSet<_>> = match self.queue_prefixes.take() {
+            Changed::All => None,
+            Changed::Keys(keys) if keys.is_empty() => return,
+            Changed::Keys(keys) => Some(keys.iter().map(|(tree, _)| tree.basin).collect()),
+        };
+        // The feed may be ahead of the signal that begins a generation.
+        self.revisions = FxHashMap::default();
+        if self.meta.state().watch_totals().is_ok_and(|it| it.queues == 0) {
+            return;
+        }
+        let unflushed = streams.iter().filter(|(_, it)| {
+            it.tail() != it.flushed() && basins.as_ref().is_none_or(|basins| basins.contains(&it.basin))
+        });
+        self.unnoted.extend(unflushed.map(|(stream, _)| *stream));
+        self.unnoted.sort_unstable();
+        self.unnoted.dedup();
     }
 
     fn update(&mut self, stream: StreamId, watchers: &mut Watchers) -> Result<(), StoreError> {

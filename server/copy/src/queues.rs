@@ -161,7 +161,7 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
                 }
             }
         }
-        let refused = copier.retry(|| target.seek(&targets)).await?.refused;
+        let refused = copier.retry(|| target.seek(&targets, None)).await?.refused;
         if let Some(refused) = refused.iter().find(|it| it.reason != SeekRefusal::NotFound) {
             let (stream, reason) = (&refused.stream, refused.reason.as_str());
             return Err(Error::Permanent(format!(

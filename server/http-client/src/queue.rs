@@ -1,8 +1,8 @@
 //! Requests about a queue.
 
 use millrace_api::json::{
-    self, ClaimRequest, Claimed, ListQueuedResponse, QueueStatus, ReadBatch, SeekRequest, SeekResponse,
-    SeekTarget,
+    self, ClaimRequest, Claimed, ExpectedPosition, ListQueuedResponse, QueueStatus, ReadBatch, SeekRequest,
+    SeekResponse, SeekTarget,
 };
 use reqwest::Method;
 
@@ -43,10 +43,15 @@ impl StreamApi {
         self.request(Method::GET, &query).call().await
     }
 
-    pub async fn seek(&self, streams: &[SeekTarget]) -> Result<SeekResponse> {
-        let streams = streams.to_vec();
+    /// With `expected`, it takes one stream, and fails with `position_changed` unless that is still as it was listed.
+    pub async fn seek(
+        &self,
+        streams: &[SeekTarget],
+        expected: Option<&ExpectedPosition>,
+    ) -> Result<SeekResponse> {
+        let (streams, expected) = (streams.to_vec(), expected.cloned());
         self.request(Method::POST, "/seek")
-            .json(&SeekRequest { streams })
+            .json(&SeekRequest { streams, expected })
             .call()
             .await
     }

@@ -12,6 +12,7 @@ use millrace_server_channel::acked_tails::QueueKey;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Requests whose clients have left are pruned at each multiple of this count.
 const PRUNE_EVERY: usize = 4096;
@@ -53,6 +54,8 @@ pub(crate) struct QueueInbox {
     pub proposed: [Counter; QueueChange::KINDS.len()],
     /// The nonces of the leases that have an [`ExemptExtension`].
     exempt: Mutex<BTreeSet<u64>>,
+    /// Canceled at the end of the dispatcher's next round.
+    next_round: Mutex<CancellationToken>,
 }
 
 /// An extension in progress that no rate has counted.
@@ -86,6 +89,18 @@ impl QueueInbox {
             requests.retain(|(_, request)| !request.is_abandoned());
         }
         self.arrived.notify_one();
+    }
+
+    /// Waits for a whole round of the dispatcher, which wakes the streams whose tails this node has noted so far.
+    pub async fn round(&self) {
+        let ended = self.next_round.lock().clone();
+        self.arrived.notify_one();
+        ended.cancelled().await;
+    }
+
+    /// The round ends when the result is dropped.
+    pub fn begin_round(&self) -> DropGuard {
+        std::mem::take(&mut *self.next_round.lock()).drop_guard()
     }
 
     pub fn take(&self) -> Vec<(QueueKey, Request)> {

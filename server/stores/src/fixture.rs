@@ -268,6 +268,7 @@ impl Fixture {
             let (stream, place) = (run.stream, run.place);
             flushed.push(FlushedStream {
                 producers: None,
+                commands: Vec::new(),
                 stream,
                 streamlet,
                 records: FlushedRecords::Run(FlushedRun { part: 0, place }),
@@ -409,6 +410,7 @@ impl Fixture {
         self.store.upload(&id.to_string(), &object.payload).await.unwrap();
         let mut flushed = FlushedStream {
             producers: None,
+            commands: Vec::new(),
             stream: STREAM,
             streamlet: self.streamlet,
             records: FlushedRecords::Run(FlushedRun {

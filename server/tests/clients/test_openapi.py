@@ -173,6 +173,7 @@ class NodeTest(unittest.TestCase):
         self.call("createStream", 201, {"stream": "jobs", "queue": {"prefix": "logs/", "max_attempts": 1}})
         streams = [{"stream": "logs/eu", "next": 0}, {"stream": "logs/none"}]
         self.assertEqual(len(self.call("seek", 200, {"streams": streams}, stream="jobs")["refused"]), 1)
+        self.call("seek", 409, {"streams": streams[:1], "expected": {"tag": "0", "next": 0}}, stream="jobs")
         job = self.call("claim", 200, {"wait": 20, "lease_secs": 60, "count": 1}, stream="jobs")
         self.call("extend", 204, {"lease": job["lease"]}, stream="jobs")
         self.call("ack", 204, {"lease": job["lease"], "next": job["next"]}, stream="jobs")

@@ -209,6 +209,10 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::QueueStaleLease
         | Bug::QueueAheadDeleted
         | Bug::QueueWakeLost
+        | Bug::QueueRemovalUncounted
+        | Bug::QueueRetriesWholeJob
+        | Bug::QueueStalledAckIsFree
+        | Bug::QueueRestoreKeepsTag
         | Bug::QueueRestoreKeepsPosition
         | Bug::QueueRecoveryWithoutRow => ("plain", Drawn("none")),
         Bug::QueueReadByName => ("plain", Rounds("hold:3:1-1.7,hold:3:2-2.7,hold:3:3-3.7", 3.0)),
@@ -318,7 +322,9 @@ pub(super) fn place(bug: Bug) -> Setup {
             _ if bug == Bug::BackupForgetsMoved => " --backups true --cluster-version 2",
             _ if is_of_the_earlier_move(bug) => " --cluster-version 2",
             _ if is_of_a_recovery_after_moves(bug) => " --recover true --elastic true",
-            _ if bug == Bug::QueueRestoreKeepsPosition => " --queues true --backups true",
+            _ if matches!(bug, Bug::QueueRestoreKeepsPosition | Bug::QueueRestoreKeepsTag) => {
+                " --queues true --backups true"
+            }
             _ if bug == Bug::QueueRecoveryWithoutRow => " --queues true --recover true",
             Some("queue") => " --queues true",
             Some("backup" | "prune" | "restore") => " --backups true",

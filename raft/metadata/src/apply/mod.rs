@@ -108,7 +108,7 @@ pub fn apply(
     let mut nested = Txn::new(&*txn);
     match decide(&mut nested, command, at) {
         Ok(response) => {
-            follow_streams(&mut nested, at.index)?;
+            follow_streams(&mut nested, command, at.index)?;
             account::follow(&mut nested)?;
             update_index(&mut nested)?;
             let changes = nested.into_changes();
@@ -121,7 +121,7 @@ pub fn apply(
 }
 
 /// Tells watches and queues of changed streams. A cluster without any pays for one row.
-fn follow_streams(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
+fn follow_streams(txn: &mut Txn<'_>, command: &Command, index: u64) -> Result<(), StoreError> {
     if txn.written::<Streams>(&[])?.is_empty() {
         return Ok(());
     }
@@ -130,7 +130,10 @@ fn follow_streams(txn: &mut Txn<'_>, index: u64) -> Result<(), StoreError> {
         outbox::follow(txn, index)?;
     }
     if totals.queues > 0 {
-        queue::follow(txn)?;
+        match command {
+            Command::CommitFlush(flush) => queue::follow(txn, Some(flush))?,
+            _ => queue::follow(txn, None)?,
+        }
     }
     Ok(())
 }

@@ -6,15 +6,18 @@ use millrace_api::json::{Lease, QueueCounts};
 use super::{DecodeError, Proto, from_proto};
 use crate::command::{QueueChange, QueueItem, QueueOutcome};
 use crate::pb::{self, queue_item, queue_outcome, queue_row};
-use crate::record::queue::{QueueRow, QueueState, QueueTotals, RowState};
+use crate::record::queue::{CommandRun, QueueRow, QueueState, QueueTotals, RowState};
 
 messages! {
+    CommandRun = pb::CommandRun { start, end };
     Lease = pb::QueueLease { stream, nonce };
     QueueCounts = pb::QueueCounts { ready, leased, delayed, parked };
     QueueItem = pb::QueueItem { queue, change };
-    QueueRow = pb::QueueRow { next, attempts, error, state };
-    QueueState = pb::QueueState { counts, first_ticket, next_ticket, earliest_ms, latest_ms, purged_through };
-    QueueTotals = pb::QueueTotals { counts, expired_leases };
+    QueueRow = pb::QueueRow { next, attempts, error, state, job_len, retry_end, removed_end, skipped, commands };
+    QueueState = pb::QueueState {
+        counts, first_ticket, next_ticket, earliest_ms, latest_ms, purged_through, skipped,
+    };
+    QueueTotals = pb::QueueTotals { counts, expired_leases, skipped, last_skipped_queue, last_skipped_stream };
 }
 
 tuples! {
@@ -37,13 +40,14 @@ oneof! {
 oneof! {
     QueueChange = queue_item::Change {
         Wake { stream, tail } = Wake(queue_item::Wake),
-        Claim { nonce, lease_ms } = Claim(queue_item::Claim),
-        Ack { lease, next } = Ack(queue_item::Ack),
+        Claim { nonce, lease_ms, job_len } = Claim(queue_item::Claim),
+        Ack { lease, next, tail } = Ack(queue_item::Ack),
         Extend { lease, lease_ms } = Extend(queue_item::Extend),
-        Fail { lease, error } = Fail(queue_item::Fail),
+        Fail { lease, error, tail } = Fail(queue_item::Fail),
         Release { lease, delay_ms } = Release(queue_item::Release),
-        Seek { stream, next } = Seek(queue_item::Seek),
+        Seek { stream, next, expected } = Seek(queue_item::Seek),
         Purge {} = Purge(queue_item::Purge),
+        Skip { lease, end, commands } = Skip(queue_item::Skip),
     }
 }
 
@@ -56,6 +60,7 @@ oneof! {
         Leased {} = Leased(queue_outcome::Plain),
         StreamGone {} = StreamGone(queue_outcome::Plain),
         QueueGone {} = QueueGone(queue_outcome::Plain),
+        PositionChanged {} = PositionChanged(queue_outcome::Plain),
     }
 }
 

@@ -167,6 +167,7 @@ impl Proto<pb::commit_flush::Stream> for FlushedStream {
             trim: self.trim,
             forgotten: self.forgotten,
             producers: self.producers.to_proto(),
+            commands: self.commands.to_proto(),
             run,
         }
     }
@@ -197,6 +198,7 @@ impl Proto<pb::commit_flush::Stream> for FlushedStream {
             trim: m.trim,
             forgotten: m.forgotten,
             producers: from_proto(m.producers)?,
+            commands: from_proto(m.commands)?,
         })
     }
 }

@@ -4,10 +4,10 @@ use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
 use super::{
-    BeginImport, ChangeRoster, Command, CommitFlush, CommitMerge, CompleteMove, CreateBasin, CreateStream,
-    CreateWatch, DeactivateStream, DeactivateStreams, EndImport, FinishFork, ForgetRevocation, IssueToken,
-    MirrorAccount, ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree,
-    SetAccount, SetUptime, UnpackChain,
+    BeginImport, ChangeQueues, ChangeRoster, Command, CommitFlush, CommitMerge, CompleteMove, CreateBasin,
+    CreateStream, CreateWatch, DeactivateStream, DeactivateStreams, EndImport, FinishFork, ForgetRevocation,
+    IssueToken, MirrorAccount, QueueChange, ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken,
+    RevokeTokenTree, SetAccount, SetUptime, UnpackChain,
 };
 use crate::version::{Feature, Version};
 
@@ -68,6 +68,10 @@ impl CommitFlush {
         .max(needed_if(
             Feature::KeyChecks,
             producers.any(|it| it.key_check.is_some()),
+        ))
+        .max(needed_if(
+            Feature::QueueSkips,
+            self.streams.iter().any(|it| !it.commands.is_empty()),
         ))
     }
 }
@@ -135,6 +139,21 @@ impl CreateWatch {
             watch.creator.is_some() || watch.is_without_deletions,
         )
         .max(needed_if(Feature::Queues, watch.is_queue()))
+    }
+}
+
+impl ChangeQueues {
+    pub fn fields_need(&self) -> Version {
+        let needs = self.items.iter().map(|item| match &item.change {
+            QueueChange::Claim { job_len, .. } => needed_if(Feature::QueueJobEnds, *job_len > 0),
+            QueueChange::Ack { tail, .. } | QueueChange::Fail { tail, .. } => {
+                needed_if(Feature::QueueJobEnds, tail.is_some())
+            }
+            QueueChange::Seek { expected, .. } => needed_if(Feature::ConditionalSeeks, expected.is_some()),
+            QueueChange::Skip { .. } => Feature::QueueSkips.since(),
+            _ => Version::FIRST,
+        });
+        needs.max().unwrap_or(Version::FIRST)
     }
 }
 

@@ -248,7 +248,7 @@ commands! {
     CreateWatch in Watches and CreateWatch::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetEvents in Watches => (), Response::Done => ();
     ForgetOutboxPages in WatchTenants => (), Response::Done => ();
-    ChangeQueues in Queues => Vec<QueueOutcome>, Response::QueuesChanged(reply) => reply;
+    ChangeQueues in Queues and ChangeQueues::fields_need => Vec<QueueOutcome>, Response::QueuesChanged(reply) => reply;
     SetAccount in Locations and SetAccount::fields_need => (), Response::Done => ();
     ChangeRoster in Locations and ChangeRoster::fields_need => (), Response::Done => ();
     MirrorAccount in Locations and MirrorAccount::fields_need => (), Response::Done => ();

@@ -4,6 +4,8 @@ use millrace_api::id::StreamId;
 use millrace_api::json::Lease;
 use millrace_api::position::SeqNum;
 
+use crate::record::queue::CommandRun;
+
 /// Most items of one [`ChangeQueues`].
 pub const QUEUE_ITEMS_MAX: usize = 256;
 
@@ -32,11 +34,15 @@ pub enum QueueChange {
     Claim {
         nonce: u64,
         lease_ms: u64,
+        /// The most records in the job; 0 below version 7.
+        job_len: u32,
     },
     /// Ends the lease. The position never moves back.
     Ack {
         lease: Lease,
         next: SeqNum,
+        /// The stream's durable tail, if the proposer knows it. Unflushed records below it are ready at once.
+        tail: Option<SeqNum>,
     },
     Extend {
         lease: Lease,
@@ -45,6 +51,8 @@ pub enum QueueChange {
     Fail {
         lease: Lease,
         error: String,
+        /// As in `Ack`. The failed job cannot have reached further.
+        tail: Option<SeqNum>,
     },
     /// Ends the lease without counting an attempt. The stream is ready again after the delay.
     Release {
@@ -55,9 +63,18 @@ pub enum QueueChange {
     Seek {
         stream: StreamId,
         next: Option<SeqNum>,
+        /// If set, the position that the stream must have.
+        expected: Option<SeqNum>,
     },
     /// Removes some rows of a deleted queue, and after the last one its state.
     Purge,
+    /// A claim has found the records before `end` removed. Counts those that are neither commands nor counted already.
+    Skip {
+        lease: Lease,
+        end: SeqNum,
+        /// Those that no flush has reported yet.
+        commands: Vec<CommandRun>,
+    },
 }
 
 /// The result of one item.
@@ -76,11 +93,13 @@ pub enum QueueOutcome {
     /// The queue does not deliver this stream.
     StreamGone,
     QueueGone,
+    /// A seek found another position than it expected.
+    PositionChanged,
 }
 
 impl QueueChange {
-    pub const KINDS: [&str; 8] = [
-        "wake", "claim", "ack", "extend", "fail", "release", "seek", "purge",
+    pub const KINDS: [&str; 9] = [
+        "wake", "claim", "ack", "extend", "fail", "release", "seek", "purge", "skip",
     ];
 
     /// Its index in [`Self::KINDS`].
@@ -94,6 +113,7 @@ impl QueueChange {
             Self::Release { .. } => 5,
             Self::Seek { .. } => 6,
             Self::Purge => 7,
+            Self::Skip { .. } => 8,
         }
     }
 }

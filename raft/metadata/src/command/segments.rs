@@ -4,6 +4,7 @@ use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 
+use crate::record::queue::CommandRun;
 use crate::record::{Fencing, Producers, Slot};
 
 /// Most entries of [`CommitFlush::streams`] and of [`CommitMerge::runs`], and most sources of all these runs together.
@@ -65,6 +66,8 @@ pub struct FlushedStream {
     pub forgotten: SeqNum,
     /// Changes to merge into the stream's table.
     pub producers: Option<Box<Producers>>,
+    /// The last command records of the run, for queues. A cluster without queues leaves them out.
+    pub commands: Vec<CommandRun>,
 }
 
 impl FlushedStream {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use millrace_api::id::{BasinId, StreamId};
-use millrace_api::json::Lease;
+use millrace_api::json::{Lease, QueueCounts};
 
 use super::View;
 use crate::error::StoreError;
@@ -13,6 +13,9 @@ use crate::state::table::{QueueRows, QueueStates, QueueTimers, QueueTotalsTable,
 
 /// If a search for due timers would start further back, a claim is proposed instead, which moves that start.
 const TIMER_SCAN_MAX_MS: u64 = 10_000;
+/// Bounds the rows that one count reads. Further streams whose timers are due still count as leased or delayed.
+const DUE_COUNTED_MAX: usize = 4096;
+const STATES_PER_SCAN: usize = if cfg!(test) { 1 } else { 1024 };
 
 impl View<'_> {
     pub fn queue_totals(&self) -> Result<QueueTotals, StoreError> {
@@ -21,6 +24,59 @@ impl View<'_> {
 
     pub fn queue_state(&self, queue: StreamId) -> Result<Option<QueueState>, StoreError> {
         self.state.row::<QueueStates>(&queue)
+    }
+
+    /// The queue's streams by their [status](RowState::status).
+    pub fn queue_counts(&self, queue: StreamId, now_ms: u64) -> Result<QueueCounts, StoreError> {
+        let state = self.queue_state(queue)?.unwrap_or_default();
+        let (mut counts, mut budget) = (state.counts, DUE_COUNTED_MAX);
+        self.count_due_as_ready(queue, &state, now_ms, &mut counts, &mut budget)?;
+        Ok(counts)
+    }
+
+    /// The same for all queues.
+    pub fn all_queue_counts(&self, now_ms: u64) -> Result<QueueCounts, StoreError> {
+        let (mut counts, mut budget) = (self.queue_totals()?.counts, DUE_COUNTED_MAX);
+        let (mut unseen_timers, mut after) = (counts.leased + counts.delayed, None);
+        while unseen_timers > 0 {
+            let page =
+                self.state
+                    .rows::<QueueStates>(QueueStates::PREFIX, after.as_deref(), STATES_PER_SCAN)?;
+            let Some((last, _)) = page.last() else { break };
+            after = Some(QueueStates::key(last));
+            for (queue, state) in &page {
+                unseen_timers = unseen_timers.saturating_sub(state.counts.leased + state.counts.delayed);
+                self.count_due_as_ready(*queue, state, now_ms, &mut counts, &mut budget)?;
+            }
+        }
+        Ok(counts)
+    }
+
+    /// `counts` includes the queue's rows. Reads at most `budget` of them, and lowers it.
+    fn count_due_as_ready(
+        &self,
+        queue: StreamId,
+        state: &QueueState,
+        now_ms: u64,
+        counts: &mut QueueCounts,
+        budget: &mut usize,
+    ) -> Result<(), StoreError> {
+        let mut due = QueueCounts::default();
+        if state.latest_ms <= now_ms {
+            due = state.counts;
+        } else if state.has_timers() && *budget > 0 {
+            for (_, stream) in self.queue_timers(queue, state.earliest_ms..now_ms + 1, *budget)? {
+                *budget -= 1;
+                let row = self.queue_row(queue, stream)?;
+                if let Some(count) = row.and_then(|it| it.state.count_in(&mut due)) {
+                    *count += 1;
+                }
+            }
+        }
+        counts.ready += due.leased + due.delayed;
+        counts.leased = counts.leased.saturating_sub(due.leased);
+        counts.delayed = counts.delayed.saturating_sub(due.delayed);
+        Ok(())
     }
 
     pub fn queue_row(&self, queue: StreamId, stream: StreamId) -> Result<Option<QueueRow>, StoreError> {

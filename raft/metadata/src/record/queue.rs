@@ -2,6 +2,7 @@
 //!
 //! A covered stream without a row is at its flushed tail, so idle streams cost nothing.
 
+use millrace_api::durable::InheritedTag;
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::json::{QueueCounts, QueueSpec, QueueStatus};
 use millrace_api::limits::LEASE_MAX;
@@ -18,6 +19,8 @@ const QUEUE_BIT: u64 = 1 << 62;
 pub const QUEUE_TREE: u64 = WATCH_TREE ^ QUEUE_BIT;
 /// A timer that is this far ahead was set by a wrong clock, and is due at once.
 pub const TIMER_AHEAD_MAX_MS: u64 = 2 * 1000 * LEASE_MAX.as_secs();
+/// Bounds a row and a flush. Commands in earlier runs count like other records when they are removed.
+const COMMAND_RUNS_MAX: usize = 8;
 
 pub fn queue_tree(basin: BasinId) -> Tree {
     let number = QUEUE_TREE;
@@ -43,6 +46,47 @@ pub struct QueueRow {
     pub attempts: u32,
     pub error: String,
     pub state: RowState,
+    /// The most records that the latest claim may deliver. This and the following fields are empty below version 7.
+    pub job_len: u32,
+    /// A failed job ended here at the latest. Records before it are delivered one at a time.
+    pub retry_end: SeqNum,
+    /// The records from `next` to here are removed, and have been counted.
+    pub removed_end: SeqNum,
+    /// How many of them were not commands.
+    pub skipped: u64,
+    /// The known commands from [`Self::first_kept`] on, in order.
+    pub commands: Vec<CommandRun>,
+}
+
+/// Consecutive command records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommandRun {
+    pub start: SeqNum,
+    /// Exclusive.
+    pub end: SeqNum,
+}
+
+impl CommandRun {
+    /// The last runs of the commands with these sequence numbers.
+    pub fn of(seq_nums: impl IntoIterator<Item = SeqNum>) -> Vec<Self> {
+        let runs = seq_nums.into_iter().map(|start| Self {
+            start,
+            end: start + 1,
+        });
+        Self::join(runs.collect())
+    }
+
+    fn join(mut runs: Vec<Self>) -> Vec<Self> {
+        runs.sort_unstable();
+        runs.dedup_by(|next, last| {
+            let touches = next.start <= last.end;
+            if touches {
+                last.end = last.end.max(next.end);
+            }
+            touches
+        });
+        runs.split_off(runs.len().saturating_sub(COMMAND_RUNS_MAX))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,13 +115,67 @@ impl QueueRow {
             attempts: 0,
             error: String::new(),
             state,
+            job_len: 0,
+            retry_end: 0,
+            removed_end: 0,
+            skipped: 0,
+            commands: Vec::new(),
         }
+    }
+
+    /// The row at this position, without attempts. Moving back also ends the retries of a failed job.
+    pub fn moved_to(self, next: SeqNum) -> Self {
+        let mut row = Self {
+            retry_end: if next < self.next { 0 } else { self.retry_end },
+            removed_end: self.removed_end,
+            skipped: self.skipped.min(self.removed_end.saturating_sub(next)),
+            ..Self::at(next, self.state)
+        };
+        row.add_commands(&self.commands);
+        row
+    }
+
+    /// The first unacknowledged record that is not known to be removed.
+    pub fn first_kept(&self) -> SeqNum {
+        self.next.max(self.removed_end)
+    }
+
+    /// The latest claim delivers no record from here on.
+    pub fn job_end(&self) -> SeqNum {
+        self.first_kept().saturating_add(self.job_len.into())
+    }
+
+    /// Whether the next job has only one record, so that a stream is parked at the record that fails.
+    pub fn is_retrying(&self) -> bool {
+        self.attempts > 0 || self.first_kept() < self.retry_end
+    }
+
+    pub fn add_commands(&mut self, commands: &[CommandRun]) {
+        let first = self.first_kept();
+        let runs = self.commands.iter().chain(commands).filter(|it| it.end > first);
+        self.commands = CommandRun::join(runs.copied().collect());
+    }
+
+    /// Notes that the records before `end` are removed. Returns how many were unacknowledged, no commands, and not
+    /// counted before.
+    pub fn count_removed(&mut self, end: SeqNum) -> u64 {
+        let first = self.first_kept();
+        if end <= first {
+            return 0;
+        }
+        let overlap = |run: &CommandRun| run.end.min(end).saturating_sub(run.start.max(first));
+        let count = (end - first).saturating_sub(self.commands.iter().map(overlap).sum());
+        (self.removed_end, self.skipped) = (end, self.skipped.saturating_add(count));
+        self.commands.retain(|it| it.end > end);
+        count
     }
 }
 
 impl RowState {
-    pub fn status(self) -> QueueStatus {
+    /// A stream whose lease or delay is over is ready, although only a claim changes its row.
+    pub fn status(self, now_ms: u64) -> QueueStatus {
         match self {
+            _ if self.timer_ms().is_some_and(|ms| ms <= now_ms) => QueueStatus::Ready,
             Self::Ready { .. } => QueueStatus::Ready,
             Self::Leased { .. } => QueueStatus::Leased,
             Self::Delayed { .. } => QueueStatus::Delayed,
@@ -91,6 +189,10 @@ impl RowState {
             Self::Leased { until_ms, .. } | Self::Delayed { until_ms } => Some(until_ms),
             Self::Ready { .. } | Self::Parked | Self::Ahead => None,
         }
+    }
+
+    pub fn is_leased_at(self, now_ms: u64) -> bool {
+        self.status(now_ms) == QueueStatus::Leased
     }
 
     pub fn is_leased_with(self, wanted: u64) -> bool {
@@ -121,6 +223,8 @@ pub struct QueueState {
     pub latest_ms: u64,
     /// A deleted queue has no rows up to this stream.
     pub purged_through: Option<StreamId>,
+    /// Records that were removed before they were acknowledged.
+    pub skipped: u64,
 }
 
 impl QueueState {
@@ -134,6 +238,10 @@ impl QueueState {
 pub struct QueueTotals {
     pub counts: QueueCounts,
     pub expired_leases: u64,
+    pub skipped: u64,
+    /// Where `skipped` last grew.
+    pub last_skipped_queue: Option<StreamId>,
+    pub last_skipped_stream: Option<StreamId>,
 }
 
 impl StreamRecord {
@@ -148,6 +256,23 @@ impl StreamRecord {
 
     pub fn is_queue(&self) -> bool {
         self.watch.as_ref().is_some_and(|it| it.is_queue())
+    }
+
+    /// The tag with which queues deliver this record. Its `through` is the first record with another one.
+    ///
+    /// It is the tag of the offset behind the record, so a restore changes it only where sequence numbers are used again.
+    /// What a fork inherits has the fork's [identity](Self::identity), because that is new work.
+    pub fn job_tag(&self, seq_num: SeqNum) -> InheritedTag {
+        let (settings, identity) = (self.durable_settings(), self.identity().tag);
+        let own = InheritedTag {
+            through: SeqNum::MAX,
+            tag: settings.tags.own,
+        };
+        let all = settings.tags.inherited.iter().copied().chain([own]);
+        let of_sources = all.clone().position(|it| it.tag == identity).unwrap_or(0);
+        all.skip(of_sources)
+            .find(|it| seq_num < it.through)
+            .unwrap_or(own)
     }
 
     /// Whether this is a live queue that delivers the records of `stream`.

@@ -106,6 +106,7 @@ impl Model {
             let first = stream.tail.seq_num;
             FlushedStream {
                 producers: None,
+                commands: Vec::new(),
                 stream: stream.id,
                 streamlet: stream.open.expect("an active stream").streamlet,
                 records: FlushedRecords::Run(FlushedRun {

@@ -7,7 +7,7 @@ use millrace_api::json::{Lease, QueueCounts};
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::*;
 use millrace_metadata::query::View;
-use millrace_metadata::record::queue::RowState;
+use millrace_metadata::record::queue::{CommandRun, RowState};
 use millrace_metadata::record::tenant::Creator;
 use millrace_metadata::state::kv::Read;
 use millrace_metadata::state::table::{QueueRows, QueueStates, QueueTickets, QueueTimers, Streams};
@@ -26,14 +26,19 @@ pub fn create(id: u128, prefix: &str, max_attempts: u32) -> CreateWatch {
 
 pub fn changes() -> BoxedStrategy<Command> {
     let lease = || (id(), 0u64..2).prop_map(|(stream, nonce)| Lease { stream, nonce });
+    let position = || proptest::option::weighted(0.2, 0u64..9);
     let change = prop_oneof![
         2 => (id(), 0u64..9).prop_map(|(stream, tail)| QueueChange::Wake { stream, tail }),
-        4 => (0u64..2, 1u64..3000).prop_map(|(nonce, lease_ms)| QueueChange::Claim { nonce, lease_ms }),
-        2 => (lease(), 0u64..9).prop_map(|(lease, next)| QueueChange::Ack { lease, next }),
+        4 => (0u64..2, 1u64..3000, 0u32..3)
+            .prop_map(|(nonce, lease_ms, job_len)| QueueChange::Claim { nonce, lease_ms, job_len }),
+        2 => (lease(), 0u64..9, position()).prop_map(|(lease, next, tail)| QueueChange::Ack { lease, next, tail }),
         1 => (lease(), 1u64..3000).prop_map(|(lease, lease_ms)| QueueChange::Extend { lease, lease_ms }),
-        2 => lease().prop_map(|lease| QueueChange::Fail { lease, error: "no".into() }),
+        2 => (lease(), position()).prop_map(|(lease, tail)| QueueChange::Fail { lease, error: "no".into(), tail }),
         1 => (lease(), 0u64..2).prop_map(|(lease, delay_ms)| QueueChange::Release { lease, delay_ms }),
-        1 => (id(), proptest::option::of(0u64..9)).prop_map(|(stream, next)| QueueChange::Seek { stream, next }),
+        1 => (id(), proptest::option::of(0u64..9), position())
+            .prop_map(|(stream, next, expected)| QueueChange::Seek { stream, next, expected }),
+        1 => (lease(), 0u64..9, position())
+            .prop_map(|(lease, end, command)| QueueChange::Skip { lease, end, commands: CommandRun::of(command) }),
         1 => Just(QueueChange::Purge),
     ];
     let item = (110u128..112, change).prop_map(|(queue, change)| QueueItem {
@@ -65,6 +70,7 @@ pub fn steer(view: View<'_>, command: &mut Command) {
         if let QueueChange::Ack { lease, .. }
         | QueueChange::Extend { lease, .. }
         | QueueChange::Fail { lease, .. }
+        | QueueChange::Skip { lease, .. }
         | QueueChange::Release { lease, .. } = change
         {
             let mut rows = view.queue_rows(*queue, None, usize::MAX).unwrap().into_iter();
@@ -140,8 +146,8 @@ pub fn check_step(command: &Command, before: &Positions, after: &Positions) {
     };
     for (key, position) in after {
         let requested = items.iter().filter_map(|item| match item.change {
-            QueueChange::Ack { lease, next } if (item.queue, lease.stream) == *key => Some(next),
-            QueueChange::Seek { stream, next } if (item.queue, stream) == *key => next,
+            QueueChange::Ack { lease, next, .. } if (item.queue, lease.stream) == *key => Some(next),
+            QueueChange::Seek { stream, next, .. } if (item.queue, stream) == *key => next,
             _ => None,
         });
         let most = before.get(key).map(|old| requested.fold(*old, u64::max));

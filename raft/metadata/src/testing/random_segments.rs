@@ -53,6 +53,7 @@ prop_compose! {
         closed_at in closed_at(), producers in producers(),
     ) -> FlushedStream {
         FlushedStream {
+            commands: Vec::new(),
             stream: StreamId(stream),
             streamlet: StreamletId(streamlet),
             records: if run {

@@ -1,14 +1,16 @@
 //! Positions and leases of queues.
 
+use millrace_api::config::{Patch, RetentionPolicy, StreamReconfiguration};
 use millrace_api::id::StreamId;
-use millrace_api::json::Lease;
+use millrace_api::json::{Lease, QueueCounts};
 use proptest::prelude::*;
 
 use super::watch::edit;
 use crate::apply::queue::{copy_queue, restart_queues};
+use crate::apply::rewrite::renew_tags;
 use crate::command::QueueOutcome::*;
 use crate::command::*;
-use crate::record::queue::RowState;
+use crate::record::queue::{CommandRun, QueueRow, RowState};
 use crate::record::tenant::Creator;
 use crate::state::table::{QueueRows, QueueStates, QueueTickets, QueueTimers, QueueTotalsTable};
 use crate::testing::harness::*;
@@ -18,6 +20,7 @@ use crate::testing::{durable, watch};
 use crate::version::{VERSION_MAX, Version};
 
 const QUEUE: StreamId = StreamId(100);
+const JOB_LEN: u32 = 4;
 
 /// Streams `s1` to `s3` are active, and the queue of the prefix `s` allows three attempts.
 fn queued() -> Model {
@@ -42,7 +45,15 @@ fn change(model: &mut Model, now_ms: u64, change: QueueChange) -> QueueOutcome {
 /// Leases for a second, with the time as the nonce. Returns the stream, its position and its failures.
 fn claim(model: &mut Model, now_ms: u64) -> Option<(u128, u64, u32)> {
     let (nonce, lease_ms) = (now_ms, 1000);
-    match change(model, now_ms, QueueChange::Claim { nonce, lease_ms }) {
+    match change(
+        model,
+        now_ms,
+        QueueChange::Claim {
+            nonce,
+            lease_ms,
+            job_len: JOB_LEN,
+        },
+    ) {
         Granted {
             stream,
             next,
@@ -59,7 +70,15 @@ fn lease(stream: u128, nonce: u64) -> Lease {
 }
 
 fn ack(model: &mut Model, lease: Lease, next: u64) -> QueueOutcome {
-    change(model, 0, QueueChange::Ack { lease, next })
+    change(
+        model,
+        0,
+        QueueChange::Ack {
+            lease,
+            next,
+            tail: None,
+        },
+    )
 }
 
 fn wake(model: &mut Model, stream: u128, tail: u64) {
@@ -69,7 +88,15 @@ fn wake(model: &mut Model, stream: u128, tail: u64) {
 
 fn seek(model: &mut Model, now_ms: u64, stream: u128, next: Option<u64>) -> QueueOutcome {
     let stream = StreamId(stream);
-    change(model, now_ms, QueueChange::Seek { stream, next })
+    change(
+        model,
+        now_ms,
+        QueueChange::Seek {
+            stream,
+            next,
+            expected: None,
+        },
+    )
 }
 
 fn state(model: &Model, stream: u128) -> Option<RowState> {
@@ -117,7 +144,18 @@ fn failures_and_expired_leases_delay_and_then_park_a_stream() {
     flush(&mut model, &[(1, 9)]);
     let fail = |model: &mut Model, now_ms| {
         let (lease, error) = (lease(1, now_ms), format!("x{}", "é".repeat(200)));
-        assert_eq!(change(model, now_ms, QueueChange::Fail { lease, error }), Done);
+        assert_eq!(
+            change(
+                model,
+                now_ms,
+                QueueChange::Fail {
+                    lease,
+                    error,
+                    tail: None
+                }
+            ),
+            Done
+        );
     };
     assert_eq!(claim(&mut model, 0), Some((1, 0, 0)));
     fail(&mut model, 0);
@@ -171,8 +209,16 @@ fn only_the_current_lease_changes_a_stream() {
     let before = state(&model, 1);
     for stale in [
         extend(lease),
-        QueueChange::Ack { lease, next: 9 },
-        QueueChange::Fail { lease, error },
+        QueueChange::Ack {
+            lease,
+            next: 9,
+            tail: None,
+        },
+        QueueChange::Fail {
+            lease,
+            error,
+            tail: None,
+        },
         QueueChange::Release { lease, delay_ms: 0 },
     ] {
         assert_eq!(
@@ -230,7 +276,7 @@ fn deletions_remove_rows_and_a_queue_is_purged_in_pages() {
         assert_eq!(change(&mut model, 0, QueueChange::Purge), Done);
     }
     model.ok(PurgeStream { stream: QUEUE });
-    assert_eq!(model.view().queue_totals().unwrap(), Default::default());
+    assert_eq!(model.view().queue_totals().unwrap().counts, Default::default());
 }
 
 #[test]
@@ -340,6 +386,271 @@ fn ensuring_changes_only_the_attempts() {
     assert_eq!(model.code(ensure(create(100, "t", 9))), "invalid");
     assert_eq!(model.code(ensure(watch::create(100, "s"))), "invalid");
     assert!(Command::from(create(101, "s", 1)).needs() > Version(5));
+}
+
+fn row(model: &Model, stream: u128) -> QueueRow {
+    model.view().queue_row(QUEUE, StreamId(stream)).unwrap().unwrap()
+}
+
+fn fail(model: &mut Model, lease: Lease, tail: Option<u64>) {
+    let error = String::new();
+    assert_eq!(change(model, 0, QueueChange::Fail { lease, error, tail }), Done);
+}
+
+/// Flushes so many more records of `s1`, with these commands and this trim point.
+fn flush_trimmed(model: &mut Model, records: u64, commands: &[u64], trim: u64) {
+    let mut flush = model.flush_of(&[(1, records)]);
+    (flush.streams[0].commands, flush.streams[0].trim) = (CommandRun::of(commands.iter().copied()), trim);
+    model.ok(CommitFlush { now_ms: 10, ..flush });
+    check(&model.state);
+}
+
+fn skipped(model: &Model) -> u64 {
+    let (of_queue, totals) = (model.view().queue_state(QUEUE), model.view().queue_totals());
+    let skipped = of_queue.unwrap().unwrap().skipped;
+    assert_eq!(totals.unwrap().skipped, skipped);
+    skipped
+}
+
+#[test]
+fn a_failed_job_is_retried_one_record_at_a_time_up_to_its_end() {
+    // An expired lease has no tail.
+    for (tail, end) in [(None, 4), (Some(9), 4), (Some(3), 3)] {
+        let mut model = queued();
+        flush(&mut model, &[(1, 9)]);
+        claim(&mut model, 0);
+        if tail.is_some() {
+            fail(&mut model, lease(1, 0), tail);
+        }
+        for next in 0..6 {
+            assert_eq!(claim(&mut model, 1000).unwrap().1, next);
+            assert_eq!(row(&model, 1).is_retrying(), next < end, "{tail:?} {next}");
+            // Neither a second failure nor a skipped record moves the end.
+            if next == 1 {
+                fail(&mut model, lease(1, 1000), None);
+                assert_eq!(seek(&mut model, 0, 1, Some(2)), Done);
+            } else {
+                assert_eq!(ack(&mut model, lease(1, 1000), next + 1), Done);
+            }
+        }
+    }
+}
+
+#[test]
+fn an_acknowledgement_below_its_tail_leaves_the_stream_ready() {
+    let mut model = queued();
+    wake(&mut model, 1, 2);
+    for next in [1, 2] {
+        assert_eq!(claim(&mut model, 1), Some((1, next - 1, 0)));
+        let (lease, tail) = (lease(1, 1), Some(2));
+        assert_eq!(
+            change(&mut model, 0, QueueChange::Ack { lease, next, tail }),
+            Done
+        );
+    }
+    assert_eq!(state(&model, 1), Some(RowState::Ahead));
+}
+
+#[test]
+fn a_seek_that_expects_another_position_changes_nothing() {
+    let mut model = queued();
+    flush(&mut model, &[(1, 9)]);
+    for (expected, outcome, position) in [(1, PositionChanged, 0), (0, Done, 5), (0, PositionChanged, 5)] {
+        let seek = QueueChange::Seek {
+            stream: StreamId(1),
+            next: Some(5),
+            expected: Some(expected),
+        };
+        assert_eq!(
+            (change(&mut model, 0, seek), row(&model, 1).next),
+            (outcome, position)
+        );
+    }
+}
+
+#[test]
+fn trimmed_records_are_counted_once_and_commands_never() {
+    let mut model = queued();
+    flush_trimmed(&mut model, 2, &[0, 1], 2);
+    assert_eq!(skipped(&model), 0);
+    flush_trimmed(&mut model, 4, &[3, 5], 3);
+    assert_eq!(skipped(&model), 1);
+    flush_trimmed(&mut model, 2, &[7], 6);
+    assert_eq!((skipped(&model), row(&model, 1).skipped), (2, 2));
+    // The claim finds an unflushed trim.
+    claim(&mut model, 0);
+    for _ in 0..2 {
+        let (lease, end, commands) = (lease(1, 0), 10, CommandRun::of([9]));
+        assert_eq!(
+            change(&mut model, 0, QueueChange::Skip { lease, end, commands }),
+            Done
+        );
+    }
+    fail(&mut model, lease(1, 0), None);
+    flush_trimmed(&mut model, 3, &[9, 10], 10);
+    assert_eq!((skipped(&model), row(&model, 1).skipped), (4, 4));
+    for next in [11, 0] {
+        assert_eq!(seek(&mut model, 0, 1, Some(next)), Done);
+    }
+    flush_trimmed(&mut model, 1, &[], 10);
+    assert_eq!((skipped(&model), row(&model, 1).skipped), (4, 0));
+}
+
+#[test]
+fn records_that_are_trimmed_during_a_lease_count_unless_they_are_acknowledged() {
+    type End = fn(&mut Model);
+    let ends: [(End, u64); 5] = [
+        (|model| assert_eq!(ack(model, lease(1, 0), 4), Done), 0),
+        (|model| assert_eq!(ack(model, lease(1, 0), 3), Done), 1),
+        (|model| fail(model, lease(1, 0), None), 4),
+        (|model| assert!(claim(model, 1000).is_some()), 4),
+        (|model| assert_eq!(seek(model, 1000, 1, None), Done), 4),
+    ];
+    for (end, expected) in ends {
+        let mut model = queued();
+        flush(&mut model, &[(1, 4)]);
+        claim(&mut model, 0);
+        flush_trimmed(&mut model, 1, &[4], 4);
+        assert_eq!(skipped(&model), 0);
+        end(&mut model);
+        assert_eq!(skipped(&model), expected);
+    }
+}
+
+#[test]
+fn expired_records_are_counted_although_a_dead_worker_has_them() {
+    let mut model = queued();
+    flush_trimmed(&mut model, 3, &[1], 0);
+    claim(&mut model, 0);
+    model.ok(ReconfigureStream {
+        basin: basin_name(),
+        name: stream_name("s1"),
+        change: StreamReconfiguration {
+            retention: Patch::Set(RetentionPolicy::Age(1)),
+            ..StreamReconfiguration::default()
+        },
+        class_name: None,
+        now_ms: None,
+    });
+    model.ok(ExpireSegments {
+        stream: StreamId(1),
+        appended_before_ms: 10,
+        limit: 0,
+        now_ms: 5000,
+    });
+    assert_eq!(skipped(&model), 2);
+    model.ok(delete_stream("s1"));
+    assert_eq!(skipped(&model), 2);
+}
+
+#[test]
+fn a_deletion_counts_the_records_that_no_worker_has() {
+    for (lease_ms, expected) in [(None, 6), (Some(0), 6), (Some(4500), 2)] {
+        let mut model = queued();
+        flush_trimmed(&mut model, 7, &[6], 0);
+        lease_ms.and_then(|now_ms| claim(&mut model, now_ms));
+        // Of unflushed records, only the wake-up is known.
+        wake(&mut model, 2, 5);
+        for name in ["s1", "s2", "s3"] {
+            model.ok(DeleteStream {
+                now_ms: 5000,
+                ..delete_stream(name)
+            });
+        }
+        assert_eq!(skipped(&model), expected + 1);
+    }
+}
+
+#[test]
+fn a_deleted_basin_skips_nothing() {
+    let mut model = queued();
+    flush(&mut model, &[(1, 7)]);
+    let (basin, now_ms) = (model.by_id(1).basin, 0);
+    model.ok(DeleteBasin {
+        name: basin_name(),
+        id: None,
+        now_ms,
+    });
+    model.ok(MarkBasinStreams {
+        basin,
+        limit: 1,
+        now_ms,
+    });
+    assert_eq!((state(&model, 1), skipped(&model)), (None, 0));
+}
+
+#[test]
+fn rows_have_no_new_fields_below_version_7() {
+    let mut model = Model::with_active(&[1, 2]);
+    model.ok(SetVersion { version: Version(6) });
+    model.ok(create(QUEUE.0, "s", 3));
+    flush_trimmed(&mut model, 4, &[], 2);
+    let claim = |job_len| QueueChange::Claim {
+        nonce: 0,
+        lease_ms: 1,
+        job_len,
+    };
+    change(&mut model, 0, claim(0));
+    fail(&mut model, lease(1, 0), None);
+    assert_eq!(seek(&mut model, 0, 1, None), Done);
+    assert_eq!(row(&model, 1), QueueRow::at(0, RowState::Ready { ticket: 1 }));
+    model.ok(delete_stream("s1"));
+    assert_eq!(model.view().queue_totals().unwrap(), Default::default());
+    let items = vec![QueueItem {
+        queue: QUEUE,
+        change: claim(1),
+    }];
+    assert_eq!(
+        Command::from(ChangeQueues { items, now_ms: 0 }).needs(),
+        Version(7)
+    );
+}
+
+#[test]
+fn a_stream_whose_lease_or_delay_is_over_counts_as_ready() {
+    let mut model = queued();
+    model.ok(create(99, "other", 1));
+    flush(&mut model, &[(1, 1), (2, 1), (3, 1)]);
+    for now_ms in [100, 200, 300] {
+        claim(&mut model, now_ms);
+    }
+    fail(&mut model, lease(2, 200), None);
+    for (now_ms, ready, leased, delayed) in
+        [(999, 0, 2, 1), (1000, 1, 2, 0), (1100, 2, 1, 0), (1300, 3, 0, 0)]
+    {
+        let expected = QueueCounts {
+            ready,
+            leased,
+            delayed,
+            parked: 0,
+        };
+        assert_eq!(model.view().queue_counts(QUEUE, now_ms).unwrap(), expected);
+        assert_eq!(model.view().all_queue_counts(now_ms).unwrap(), expected);
+    }
+}
+
+#[test]
+fn only_reused_sequence_numbers_get_another_tag() {
+    let mut model = queued();
+    model.ok(durable::create("source", 4));
+    let mut fork = durable::begin_fork("s5", 5);
+    fork.channel = Some(CHANNEL);
+    model.ok(fork);
+    flush(&mut model, &[(5, 3)]);
+    model.deactivate(5, 0, 0);
+    model.ok(durable::finish(5, 4, 3));
+    for stream in [1, 5] {
+        let tags = |model: &Model| [0, 2, 3, 4, 5].map(|seq_num| model.by_id(stream).job_tag(seq_num).tag);
+        let first = model.by_id(stream).identity().tag;
+        assert_eq!(tags(&model), [first; 5]);
+        for (tail, random) in [(3, 70), (5, 80)] {
+            edit(&mut model, |txn| {
+                renew_tags(txn, StreamId(stream), tail, random).unwrap()
+            });
+        }
+        assert_eq!(tags(&model), [first, first, 71, 71, 81]);
+        assert_eq!(model.by_id(stream).job_tag(3).through, 5);
+    }
 }
 
 proptest! {

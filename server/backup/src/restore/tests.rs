@@ -180,6 +180,7 @@ async fn flush_two_basins(cell: &Fixture, first_seq: u64, slot: u64) -> SegmentO
         };
         streams.push(FlushedStream {
             producers: None,
+            commands: Vec::new(),
             stream: run.stream,
             streamlet: meta.propose(activate).await.unwrap().streamlet,
             records: FlushedRecords::Run(FlushedRun {

@@ -55,7 +55,9 @@ const fn grpc_code(code: ErrorCode) -> Code {
         PermissionDenied => Code::PermissionDenied,
         QuotaExhausted | RateLimited => Code::ResourceExhausted,
         ResourceAlreadyExists => Code::AlreadyExists,
-        BasinDeletionPending | StreamDeletionPending | LeaseLost => Code::FailedPrecondition,
+        BasinDeletionPending | StreamDeletionPending | LeaseLost | PositionChanged => {
+            Code::FailedPrecondition
+        }
         TransactionConflict => Code::Aborted,
         ClientHangup => Code::Cancelled,
         RequestTimeout | UpstreamTimeout => Code::DeadlineExceeded,

@@ -6,11 +6,13 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use millrace_api::bug::{Bug, planted};
+use millrace_api::command::StoredCommand;
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::command::{FlushedRecords, FlushedRun, FlushedStream};
 use millrace_metadata::query::{Fencing, Producers};
+use millrace_metadata::record::queue::CommandRun;
 use millrace_wal::Frame;
 use millrace_wal::segment::{Run, SegmentObject, SegmentObjectBuilder};
 
@@ -28,7 +30,12 @@ pub struct Built {
 
 /// Builds the objects of one commit, small streams first, in the order given. `id` names an object by its part. An
 /// object is closed when it has `object_bytes`.
-pub fn objects(share: Vec<StreamRecords>, object_bytes: u64, id: impl Fn(u32) -> SegmentObjectId) -> Built {
+pub fn objects(
+    share: Vec<StreamRecords>,
+    object_bytes: u64,
+    lists_commands: bool,
+    id: impl Fn(u32) -> SegmentObjectId,
+) -> Built {
     let mut objects = Objects {
         object_bytes,
         id,
@@ -52,7 +59,7 @@ pub fn objects(share: Vec<StreamRecords>, object_bytes: u64, id: impl Fn(u32) ->
         .iter()
         .flat_map(|object| object.runs.iter().map(|run| (object.id.part, run)));
     let streams = runs
-        .map(|(part, run)| flushed(of_streams[&run.stream], part, run))
+        .map(|(part, run)| flushed(of_streams[&run.stream], part, run, lists_commands))
         .collect();
     Built {
         objects: objects.closed,
@@ -89,7 +96,7 @@ impl<I: Fn(u32) -> SegmentObjectId> Objects<I> {
 
 /// What the metadata are told of a run. A stream's last run brings its state as of the flush snapshot, and any other the
 /// effect of its own commands: the flush may end before the last one is committed.
-fn flushed(records: &StreamRecords, part: u32, run: &Run) -> FlushedStream {
+fn flushed(records: &StreamRecords, part: u32, run: &Run, lists_commands: bool) -> FlushedStream {
     let (cut, place) = (&records.cut, run.place);
     let (fencing, trim) = if place.end_seq == cut.tail.seq_num {
         (cut.fencing.clone(), cut.trim)
@@ -114,19 +121,28 @@ fn flushed(records: &StreamRecords, part: u32, run: &Run) -> FlushedStream {
         trim,
         forgotten: cut.forgotten.min(place.end_seq),
         producers,
+        commands: if lists_commands {
+            CommandRun::of(
+                commands(&records.frames, place.first_seq..place.end_seq).map(|(seq_num, _)| seq_num),
+            )
+        } else {
+            Vec::new()
+        },
     }
 }
 
 /// The last fence and the highest trim point among these records.
 fn commanded(frames: &[Frame], records: Range<SeqNum>) -> (Fencing, SeqNum) {
     let (mut fencing, mut trim) = (Fencing::default(), 0);
-    for frame in frames
-        .iter()
-        .filter(|frame| records.contains(&frame.header.first_seq))
-    {
-        for (seq_num, command) in commands_in(frame).expect("a durable frame holds a valid batch") {
-            fencing.apply(&mut trim, seq_num, &command);
-        }
+    for (seq_num, command) in commands(frames, records) {
+        fencing.apply(&mut trim, seq_num, &command);
     }
     (fencing, trim)
+}
+
+fn commands(frames: &[Frame], records: Range<SeqNum>) -> impl Iterator<Item = (SeqNum, StoredCommand)> {
+    frames
+        .iter()
+        .filter(move |frame| records.contains(&frame.header.first_seq))
+        .flat_map(|frame| commands_in(frame).expect("a durable frame holds a valid batch"))
 }

@@ -31,6 +31,7 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin, TENTATIVE_PART};
 use millrace_metadata::command::{CommitFlush, FlushedObject};
 use millrace_metadata::query::Slot;
 use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
@@ -194,6 +195,8 @@ impl Flusher {
             FlushKind::Ordinary | FlushKind::Heavy => (self.to.object_bytes, UPLOADS),
         };
         let first_part = plan.awaits.map_or(0, |_| TENTATIVE_PART);
+        let lists_commands = self.meta.version().is_ok_and(|it| it.has(Feature::QueueSkips))
+            && self.meta.state().watch_totals().is_ok_and(|it| it.queues > 0);
         let is_last = records.is_last;
         let mut shares = records.shares(plan.commit_streams).peekable();
         while let Some(mut share) = shares.next() {
@@ -214,8 +217,8 @@ impl Flusher {
                 seq: done.seq,
                 part: first_part + part,
             };
-            let Built { objects, streams } =
-                info_span!(target: WORK, "build").in_scope(|| build::objects(share, object_bytes, id));
+            let Built { objects, streams } = info_span!(target: WORK, "build")
+                .in_scope(|| build::objects(share, object_bytes, lists_commands, id));
             let bytes: u64 = objects.iter().map(|object| object.payload.len()).sum();
             let span = info_span!(target: WORK, "upload", millrace.objects = objects.len() as i64,
                 millrace.bytes = bytes as i64);

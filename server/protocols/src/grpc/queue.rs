@@ -143,6 +143,7 @@ async fn seek(mut request: Request) -> Reply {
         basin,
         queue,
         streams,
+        expected,
     } = Incoming::new(request, SEEK_LEN_MAX)?.only().await?;
     let targets = streams.into_iter().map(|it| {
         Ok(json::SeekTarget {
@@ -150,9 +151,12 @@ async fn seek(mut request: Request) -> Reply {
             next: it.next,
         })
     });
-    let targets = targets.collect::<Result<_, Status>>()?;
+    let request = json::SeekRequest {
+        streams: targets.collect::<Result<_, Status>>()?,
+        expected: expected.map(|ExpectedPosition { tag, next }| json::ExpectedPosition { tag, next }),
+    };
     let response = access
-        .seek(&names::basin(&basin)?, &names::stream(&queue)?, targets)
+        .seek(&names::basin(&basin)?, &names::stream(&queue)?, request)
         .await?;
     let refused = response.refused.into_iter().map(|it| RefusedSeek {
         stream: it.stream.to_string(),
@@ -186,6 +190,7 @@ async fn list(mut request: Request) -> Reply {
         leased: page.counts.leased,
         delayed: page.counts.delayed,
         parked: page.counts.parked,
+        skipped: page.skipped,
         streams: streams.collect(),
         next_start_after: page.next_start_after,
     }))

@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use millrace_api::json::{self, ClaimRequest, SeekRequest};
+use millrace_api::json::{self, ClaimRequest};
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::queues::{ClaimOptions, Job};
 
@@ -88,7 +88,7 @@ pub(super) async fn seek(
     body: Body,
 ) -> Result<Response, Failure> {
     let budget = call.authorize(Some(&basin), Some(&queue))?;
-    let SeekRequest { streams } = required_json(&budget, &headers, body).await?;
-    let response = call.access.seek(&basin, &queue, streams).await?;
+    let request = required_json(&budget, &headers, body).await?;
+    let response = call.access.seek(&basin, &queue, request).await?;
     Ok(reply::json(StatusCode::OK, &response))
 }

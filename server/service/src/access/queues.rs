@@ -3,8 +3,8 @@
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    AckRequest, ExtendRequest, FailRequest, Lease, ListQueuedResponse, QueueSpec, QueueStatus, SeekResponse,
-    SeekTarget,
+    AckRequest, ExtendRequest, FailRequest, Lease, ListQueuedResponse, QueueSpec, QueueStatus, SeekRequest,
+    SeekResponse,
 };
 use millrace_api::limits::SEEK_STREAMS_MAX;
 use millrace_api::name::{BasinName, StreamName};
@@ -130,16 +130,16 @@ impl Access {
         &self,
         basin: &BasinName,
         name: &StreamName,
-        targets: Vec<SeekTarget>,
+        request: SeekRequest,
     ) -> Result<SeekResponse, ServiceError> {
         let (queue, _) = self
             .enter_queue(Operation::ReconfigureStream, basin, name)
             .await?;
         let _memory = self
             .responses()
-            .lease_now(targets.len().min(SEEK_STREAMS_MAX) * SEEK_BYTES)?;
+            .lease_now(request.streams.len().min(SEEK_STREAMS_MAX) * SEEK_BYTES)?;
         queue
-            .seek(targets)
+            .seek(request)
             .await
             .map_err(|error| self.redact_error(error))
     }

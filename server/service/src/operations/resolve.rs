@@ -49,6 +49,8 @@ pub(crate) struct Lookup<'a> {
     pub needs_key: bool,
     /// Whether the request counts as a use that extends the stream's TTL.
     pub renews: bool,
+    /// Whether a read also gets the records that a recent trim has left to earlier readers.
+    pub reads_trimmed: bool,
 }
 
 impl<'a> Lookup<'a> {
@@ -66,6 +68,7 @@ impl<'a> Lookup<'a> {
             intent,
             needs_key: true,
             renews: true,
+            reads_trimmed: false,
         }
     }
 

@@ -1,29 +1,25 @@
-//! A claim: waits for a lease, then reads the leased stream by its ID, because its name may be reused.
+//! A claim: waits for a lease, [reads](super::read) its job, and keeps or ends the lease meanwhile.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{Claimed, Lease};
-use millrace_api::limits::{CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX};
+use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX};
 use millrace_api::name::StreamName;
-use millrace_api::position::SeqNum;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_api::scan::without_commands;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
-use millrace_metadata::query::StreamRecord;
-use millrace_metadata::record::watch::tag_text;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use super::read::Reader;
 use super::{Queue, failure, is_deleted, lease_ms};
 use crate::metadata::read_error;
-use crate::operations::{Lookup, ReadMemory, Rendering};
+use crate::operations::{ReadMemory, Rendering};
 use crate::queue_inbox::{Answer, Grant};
 
-/// How long after its wait a claim still passes over streams that have nothing to deliver.
+/// How long after its wait a claim still passes over streams that have nothing to deliver. Then it delivers an empty job,
+/// because no job would mean that there is no work.
 const OVERTIME: Duration = Duration::from_secs(2);
 
 /// `None` takes the default.
@@ -33,6 +29,12 @@ pub struct ClaimOptions {
     pub lease_secs: Option<u32>,
     pub count: Option<u32>,
     pub rendering: Rendering,
+}
+
+impl ClaimOptions {
+    fn job_len(self) -> u32 {
+        self.count.unwrap_or(u32::MAX).min(BATCH_RECORDS_MAX as u32)
+    }
 }
 
 /// A delivery to a worker.
@@ -57,22 +59,34 @@ impl Queue<'_> {
             self.limited(&self.record.name)
                 .map_or(Ok(()), |it| it.may_read())?;
             self.take_batch()?;
-            let Some(grant) = self.lease(lease_ms, deadline).await? else {
+            let is_last = Instant::now() >= deadline + OVERTIME;
+            let Some(grant) = self.lease(lease_ms, options.job_len(), deadline).await? else {
                 return Ok(None);
             };
-            let job = self.deliver(grant, lease_ms, options).await?;
-            if job.is_some() || Instant::now() >= deadline + OVERTIME {
+            let job = self.deliver(grant, lease_ms, options, is_last).await?;
+            if job.is_some() || is_last {
                 return Ok(job);
             }
         }
     }
 
-    async fn lease(&self, lease_ms: u64, deadline: Instant) -> Result<Option<Grant>, ServiceError> {
+    async fn lease(
+        &self,
+        lease_ms: u64,
+        job_len: u32,
+        deadline: Instant,
+    ) -> Result<Option<Grant>, ServiceError> {
         let claim = || QueueChange::Claim {
             nonce: self.frontend.env.random_u128() as u64,
             lease_ms,
+            job_len: if self.has(Feature::QueueJobEnds) {
+                job_len
+            } else {
+                0
+            },
         };
-        if Instant::now() < deadline {
+        let waits = Instant::now() < deadline;
+        if waits {
             tokio::select! {
                 biased;
                 () = self.frontend.wait_ended(self.ctx) => {}
@@ -80,6 +94,19 @@ impl Queue<'_> {
                 () = sleep_until(deadline) => {}
             }
         }
+        let mut is_claimable = self.is_claimable().await?;
+        if !is_claimable && !waits {
+            // The wake-up for an earlier append or seek may be on its way.
+            let _ = timeout(OVERTIME, self.frontend.queue_inbox.round()).await;
+            is_claimable = self.is_claimable().await?;
+        }
+        if !is_claimable {
+            return Ok(None);
+        }
+        Ok(self.change(claim()).await?.into_grant())
+    }
+
+    async fn is_claimable(&self) -> Result<bool, ServiceError> {
         // A node that is cut off must fail, or its workers would take the queue for empty.
         self.frontend.metadata.linearize().await?;
         let (id, now_ms) = (self.record.id, self.frontend.clock.time_for_expiry());
@@ -91,10 +118,7 @@ impl Queue<'_> {
                 Some(state) => view.claimable(id, &state, now_ms, 1),
                 None => Ok(0),
             });
-        if claimable.map_err(|error| read_error(&error.into()))? == 0 {
-            return Ok(None);
-        }
-        Ok(self.change(claim()).await?.into_grant())
+        Ok(claimable.map_err(|error| read_error(&error.into()))? > 0)
     }
 
     /// `None` if the lease has ended without a job.
@@ -103,6 +127,7 @@ impl Queue<'_> {
         grant: Grant,
         lease_ms: u64,
         options: ClaimOptions,
+        may_be_empty: bool,
     ) -> Result<Option<Job>, ServiceError> {
         let (mut renewed, lease) = (grant.since, grant.lease);
         let commit_ms = grant.since.elapsed().as_millis() as u64;
@@ -113,16 +138,28 @@ impl Queue<'_> {
             return self
                 .end(
                     grant,
-                    failure(lease, "the worker's access token has no name for this stream"),
+                    failure(
+                        lease,
+                        "the worker's access token has no name for this stream",
+                        None,
+                    ),
                 )
                 .await;
         };
+        let reader = Reader {
+            queue: self,
+            stream: &stream,
+            name,
+            grant: &grant,
+            lease_ms,
+            rendering: options.rendering,
+        };
         let reading = async {
-            let mut options = options;
+            let mut count = options.job_len();
             loop {
-                match self.read(&stream, name.clone(), &grant, lease_ms, options).await {
+                match reader.job(count).await {
                     // The first records may be intact.
-                    Err(error) if is_damage(&error) && options.count != Some(1) => options.count = Some(1),
+                    Err(error) if is_damage(&error) && count > 1 => count = 1,
                     read => return read,
                 }
             }
@@ -132,8 +169,8 @@ impl Queue<'_> {
             read = reading => read,
             ended = self.keep_lease(lease, lease_ms, &mut renewed) => return ended.map(|()| None),
         };
-        let job = match read {
-            Ok(job) => job,
+        let (job, tail) = match read {
+            Ok(read) => read,
             Err(error) => return self.end_unread(grant, &stream.name, error).await,
         };
         let Claimed {
@@ -142,8 +179,11 @@ impl Queue<'_> {
             closed,
             ..
         } = job.claimed;
-        if job.parts.is_empty() && skipped == 0 && !closed {
-            return self.end(grant, QueueChange::Ack { lease, next }).await;
+        let is_empty = job.parts.is_empty() && skipped == 0 && !closed;
+        // A worker's acknowledgement has to make progress.
+        if is_empty && (!may_be_empty || next == grant.next) {
+            let tail = self.takes_tails().then_some(tail);
+            return self.end(grant, QueueChange::Ack { lease, next, tail }).await;
         }
         // The worker counts its lease from the response, and this renewal may take as long to commit as the claim.
         if renewed.elapsed() > Duration::from_millis(lease_ms / 3)
@@ -186,10 +226,14 @@ impl Queue<'_> {
     ) -> Result<Option<Job>, ServiceError> {
         let lease = grant.lease;
         let change = match (error.code(), error.retry_after()) {
-            _ if is_deleted(&error) => return self.end(grant, failure(lease, "the stream is deleted")).await,
+            _ if is_deleted(&error) => {
+                return self
+                    .end(grant, failure(lease, "the stream is deleted", None))
+                    .await;
+            }
             // Damaged records, or a missing or wrong key.
             (Some(ErrorCode::Storage | ErrorCode::BadHeader | ErrorCode::DecryptionFailed), None) => {
-                failure(lease, &error.to_string())
+                failure(lease, &error.to_string(), None)
             }
             // Other streams go first meanwhile.
             (Some(ErrorCode::Storage | ErrorCode::RateLimited), Some(delay)) => {
@@ -210,57 +254,6 @@ impl Queue<'_> {
         self.change(change).await?;
         grant.keep();
         Ok(None)
-    }
-
-    async fn read(
-        &self,
-        stream: &StreamRecord,
-        name: StreamName,
-        grant: &Grant,
-        lease_ms: u64,
-        options: ClaimOptions,
-    ) -> Result<Job, ServiceError> {
-        let request = ReadRequest {
-            start: ReadStart::SeqNum(grant.next),
-            clamp: true,
-            limits: ReadLimits {
-                count: options.count.map(|it| it as usize),
-                ..ReadLimits::default()
-            },
-            wait: None,
-        };
-        // The claim may go on waiting afterwards, which must not keep this stream from expiring.
-        let mut ctx = self.ctx.clone();
-        ctx.holds = Some(Arc::default());
-        let mut lookup = Lookup::of(&ctx, self.basin, stream);
-        lookup.id.take_if(|_| planted(Bug::QueueReadByName));
-        let limited = self.limited(&stream.name);
-        // A worker that has stopped reading must not keep streams from the others for longer than its lease.
-        let memory = self.frontend.read_memory(ctx.client(), options.rendering);
-        let mut memory = memory.waiting_at_most(Duration::from_millis(lease_ms / 4));
-        let (batch, view) = self
-            .frontend
-            .read_with_view(lookup, request, limited.as_ref(), &mut memory)
-            .await?;
-        self.ctx.exchange.read(batch.metered_bytes);
-        let next: SeqNum = match batch.count {
-            0 => grant.next.max(view.trim),
-            _ => batch.end_seq(),
-        };
-        let claimed = Claimed {
-            stream: name,
-            tag: tag_text(stream.identity().tag),
-            next,
-            lease: grant.lease,
-            attempt: grant.attempts.saturating_add(1),
-            skipped: (next - batch.count as u64).saturating_sub(grant.next),
-            closed: view.closed_at.is_some_and(|at| (grant.next..next).contains(&at)),
-        };
-        Ok(Job {
-            claimed,
-            parts: without_commands(&batch.parts)?,
-            memory,
-        })
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::lane::{Lane, Round, Step};
+use super::monitoring::warn_of_skipped;
 use super::rotation::Rotation;
 use crate::metadata::change_error;
 use crate::operations::Frontend;
@@ -81,9 +82,11 @@ impl Dispatcher {
             stop.cancelled().await;
             sleep(STOP_TIMEOUT).await;
         };
+        let meta = self.frontend.meta.clone();
         tokio::select! {
             biased;
             () = self.work(&stop) => {}
+            () = warn_of_skipped(&meta) => {}
             () = timed_out => {}
         }
     }
@@ -104,6 +107,7 @@ impl Dispatcher {
                 }
             }
             let began = Instant::now();
+            let round = frontend.queue_inbox.begin_round();
             changed.mark_unchanged();
             self.collect(began);
             let now_ms = frontend.clock.time_for_expiry();
@@ -116,6 +120,7 @@ impl Dispatcher {
                     RETRY_PAUSE
                 }
             };
+            drop(round);
             sleep_until(began + pause).await;
         }
     }
@@ -255,7 +260,7 @@ impl Dispatcher {
         };
         tracing::debug!(%error, "failed to change queues");
         for (queue, mut request) in batch {
-            if let QueueChange::Claim { nonce, lease_ms } = &mut request.change
+            if let QueueChange::Claim { nonce, lease_ms, .. } = &mut request.change
                 && error.may_have_happened()
             {
                 // A waiting claim is proposed again, for another lease.
@@ -295,7 +300,7 @@ impl Dispatcher {
                 return self.lane(key).keep_waiting(request);
             }
             (
-                &QueueChange::Claim { nonce, lease_ms },
+                &QueueChange::Claim { nonce, lease_ms, .. },
                 Ok(QueueOutcome::Granted {
                     stream,
                     next,

@@ -34,16 +34,18 @@ impl Queue<'_> {
     ) -> Result<ListQueuedResponse, ServiceError> {
         self.frontend.metadata.linearize().await?;
         self.frontend.usage.basin_did(self.basin, Counter::ListStreams);
+        let now_ms = self.frontend.clock.time_for_expiry();
         let (ids, mut next_start_after) = match status {
-            Some(status) => self.page_of_rows(&request, status, limited)?,
+            Some(status) => self.page_of_rows(&request, status, now_ms, limited)?,
             None => self.page_of_names(&request, limited)?,
         };
         let prefix = format!("{}{}", self.ctx.caller.stream_prefix(), request.prefix);
         let read = self.frontend.meta.state().at_once(|view| {
-            let counts = view.queue_state(self.record.id)?.unwrap_or_default().counts;
-            Ok::<_, StoreError>((counts, self.positions(view, ids, &prefix)?))
+            let counts = view.queue_counts(self.record.id, now_ms)?;
+            let skipped = view.queue_state(self.record.id)?.unwrap_or_default().skipped;
+            Ok::<_, StoreError>((counts, skipped, self.positions(view, ids, &prefix)?))
         });
-        let (counts, mut positions) = read.map_err(|error| read_error(&error.into()))?;
+        let (counts, skipped, mut positions) = read.map_err(|error| read_error(&error.into()))?;
         // The page has paid for no error text, and a page of rows for no name.
         let unpaid = positions
             .iter()
@@ -57,7 +59,8 @@ impl Queue<'_> {
             });
         }
         let deadline = Instant::now() + OWNERS_TIMEOUT;
-        let described = stream::iter(positions).map(|(record, row)| self.describe(record, row, deadline));
+        let described =
+            stream::iter(positions).map(|(record, row)| self.describe(record, row, now_ms, deadline));
         let streams: Vec<_> = described.buffered(OWNER_REQUESTS_MAX).collect().await;
         let streams = streams
             .into_iter()
@@ -65,6 +68,7 @@ impl Queue<'_> {
             .filter(|it| status.is_none_or(|status| it.state == status));
         Ok(ListQueuedResponse {
             counts,
+            skipped,
             streams: streams.collect(),
             next_start_after,
         })
@@ -83,6 +87,7 @@ impl Queue<'_> {
         &self,
         request: &ListRequest,
         status: QueueStatus,
+        now_ms: u64,
         limited: Option<&Limited>,
     ) -> Result<Page, ServiceError> {
         if status == QueueStatus::Idle {
@@ -105,7 +110,7 @@ impl Queue<'_> {
             ),
         };
         let rows = self.frontend.meta.state().at_once(|view| {
-            let counts = view.queue_state(self.record.id)?.unwrap_or_default().counts;
+            let counts = view.queue_counts(self.record.id, now_ms)?;
             if counts.by_status().contains(&(status, 0)) {
                 return Ok(Vec::new());
             }
@@ -115,7 +120,7 @@ impl Queue<'_> {
         let rate = limited.and_then(Limited::read_rate);
         let limit =
             page_limit(request.limit).min(rate.map_or(usize::MAX, |it| it as usize / LISTED_BYTES + 1));
-        let matching = rows.iter().filter(|(_, row)| row.state.status() == status);
+        let matching = rows.iter().filter(|(_, row)| row.state.status(now_ms) == status);
         let ids: Vec<_> = matching.map(|(id, _)| *id).take(limit).collect();
         limited.inspect(|it| it.has_read(rows.len() * ROW_BYTES + ids.len() * LISTED_BYTES));
         let last = ids.get(limit - 1).or(rows.get(ROWS_MAX - 1).map(|(id, _)| id));
@@ -144,7 +149,13 @@ impl Queue<'_> {
         Ok(positions)
     }
 
-    async fn describe(&self, record: StreamRecord, row: QueueRow, deadline: Instant) -> Option<QueuedStream> {
+    async fn describe(
+        &self,
+        record: StreamRecord,
+        row: QueueRow,
+        now_ms: u64,
+        deadline: Instant,
+    ) -> Option<QueuedStream> {
         let (stream, tag) = (
             self.ctx.caller.shown(&record.name)?,
             tag_text(record.identity().tag),
@@ -161,7 +172,7 @@ impl Queue<'_> {
             state: if is_waking {
                 QueueStatus::Ready
             } else {
-                row.state.status()
+                row.state.status(now_ms)
             },
             attempts: row.attempts,
             error: (row.attempts > 0).then_some(row.error),

@@ -9,6 +9,8 @@ mod claim;
 mod dispatcher;
 mod lane;
 mod list;
+mod monitoring;
+mod read;
 mod rotation;
 mod seek;
 
@@ -24,20 +26,25 @@ use millrace_api::position::SeqNum;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::record::queue::QueueRow;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::Limited;
-use millrace_server_base::metrics::Registry;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub use self::claim::{ClaimOptions, Job};
 pub use self::dispatcher::Dispatcher;
+pub use self::monitoring::register;
 use crate::context::RequestContext;
 use crate::metadata::read_error;
 use crate::operations::{Frontend, Lookup, stream_not_found};
 use crate::queue_inbox::{Answer, Grant};
+use crate::watches::Watches;
 
 /// How long a change waits for its outcome. It covers an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the end of a lease waits for a tail that it can do without.
+const TAIL_TIMEOUT: Duration = Duration::from_secs(1);
+const NO_PROGRESS: &str = "acknowledged without progress";
 
 /// One request's operations on a live queue. Names are whole, except in responses.
 pub struct Queue<'a> {
@@ -79,9 +86,14 @@ impl<'a> Queue<'a> {
         self.record.watch.as_ref().map_or("", |it| &it.spec.prefix)
     }
 
-    /// On `Ok`, the position is durable and the lease has ended.
+    /// On `Ok`, the position is durable and the lease has ended. Without progress it is a failure, or the job would
+    /// return at once, for ever.
     pub async fn ack(&self, lease: Lease, next: SeqNum) -> Result<(), ServiceError> {
-        let position = self.leased_row(lease).await?.next;
+        let row = self.leased_row(lease).await?;
+        let position = row.next;
+        if next == position && !planted(Bug::QueueStalledAckIsFree) {
+            return self.fail(lease, NO_PROGRESS).await;
+        }
         if next < position {
             let why = format!(
                 "`next` must be at least the committed position {position} (got {next}); to go back, use seek"
@@ -99,7 +111,12 @@ impl<'a> Queue<'a> {
                 "`next` must be at most the stream's tail {tail} (got {next})"
             )));
         }
-        self.with_lease(QueueChange::Ack { lease, next }).await
+        let tail = if next > stream.tail.seq_num {
+            self.takes_tails().then_some(tail)
+        } else {
+            self.tail_if_near(&stream, next.max(row.retry_end)).await
+        };
+        self.with_lease(QueueChange::Ack { lease, next, tail }).await
     }
 
     pub async fn extend(&self, lease: Lease, lease_secs: Option<u32>) -> Result<(), ServiceError> {
@@ -115,8 +132,12 @@ impl<'a> Queue<'a> {
     }
 
     pub async fn fail(&self, lease: Lease, error: &str) -> Result<(), ServiceError> {
-        self.leased_row(lease).await?;
-        self.with_lease(failure(lease, error)).await
+        let row = self.leased_row(lease).await?;
+        let tail = match self.frontend.metadata.stream(lease.stream)? {
+            Some(stream) => self.tail_if_near(&stream, row.job_end()).await,
+            None => None,
+        };
+        self.with_lease(failure(lease, error, tail)).await
     }
 
     /// Ends the lease of a job that has not reached its worker, without counting an attempt.
@@ -154,6 +175,28 @@ impl<'a> Queue<'a> {
             Err(error) if is_deleted(&error) => Ok(None),
             found => found.map(|(_, view)| Some(view.tail.seq_num)),
         }
+    }
+
+    /// The tail for the end of a lease. `None` if flushed records follow `position` anyway, or the owner does not answer.
+    async fn tail_if_near(&self, stream: &StreamRecord, position: SeqNum) -> Option<SeqNum> {
+        if position < stream.tail.seq_num || !self.takes_tails() {
+            return None;
+        }
+        if stream.open.is_none() {
+            return Some(stream.tail.seq_num);
+        }
+        let view = Watches::of(self.frontend).view_by(stream, Instant::now() + TAIL_TIMEOUT);
+        view.await.map(|it| it.tail.seq_num)
+    }
+
+    /// Whether the end of a lease may carry the stream's tail, which acts as a wake-up.
+    fn takes_tails(&self) -> bool {
+        self.has(Feature::QueueJobEnds) && self.record.watch.as_ref().is_some_and(|it| !it.outbox_only)
+    }
+
+    /// By this node's metadata, which may learn of a new version a moment late.
+    fn has(&self, feature: Feature) -> bool {
+        self.frontend.meta.version().is_ok_and(|it| it.has(feature))
     }
 
     fn limited(&self, stream: &StreamName) -> Option<Limited> {
@@ -223,9 +266,9 @@ fn lease_ms(secs: Option<u32>) -> Result<u64, ServiceError> {
     Ok(secs * 1000)
 }
 
-fn failure(lease: Lease, error: &str) -> QueueChange {
+fn failure(lease: Lease, error: &str, tail: Option<SeqNum>) -> QueueChange {
     let error = error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned();
-    QueueChange::Fail { lease, error }
+    QueueChange::Fail { lease, error, tail }
 }
 
 fn lease_lost() -> ServiceError {
@@ -240,44 +283,4 @@ fn is_deleted(error: &ServiceError) -> bool {
         error.code(),
         Some(StreamNotFound | StreamDeletionPending | BasinNotFound | BasinDeletionPending)
     )
-}
-
-pub fn register(frontend: &Frontend, registry: &mut Registry) {
-    let help = "Changes to queues that this node has proposed, by kind";
-    registry
-        .computed(frontend.queue_inbox.clone())
-        .counters("queue_items", help, |inbox| {
-            let kinds = QueueChange::KINDS.into_iter().zip(&inbox.proposed);
-            // Purges belong to the deletion task.
-            let kinds = kinds.filter(|(kind, _)| *kind != "purge");
-            kinds
-                .map(|(kind, count)| (vec![("kind", kind.to_owned())], count.get()))
-                .collect()
-        });
-    let mut totals = registry.computed(frontend.meta.clone());
-    totals.gauge_if_known("queues", "Queues in the cluster", |meta| {
-        Some(meta.state().watch_totals().ok()?.queues)
-    });
-    let help = "Streams in the cluster's queues, by state: ready, leased, delayed or parked";
-    totals.gauges("queue_streams", help, |meta| {
-        let counts = meta
-            .state()
-            .queue_totals()
-            .into_iter()
-            .flat_map(|it| it.counts.by_status());
-        counts
-            .map(|(status, count)| (vec![("state", status.as_str().to_owned())], count))
-            .collect()
-    });
-    totals.counters(
-        "queue_expired_leases",
-        "Leases in the cluster's queues that have expired",
-        |meta| {
-            Vec::from_iter(
-                meta.state()
-                    .queue_totals()
-                    .map(|it| (Vec::new(), it.expired_leases)),
-            )
-        },
-    );
 }

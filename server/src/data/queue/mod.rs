@@ -19,13 +19,14 @@ use super::{print, print_fields, print_json};
 const SHOWN_MAX: usize = 20;
 
 pub async fn show(queue: &Stream, spec: &QueueSpec, json: bool) -> Result<()> {
-    let (counts, streams) = match with_work(queue).await {
-        Err(error) if error.has_code(ErrorCode::PermissionDenied) => (None, Vec::new()),
-        found => found.map(|(counts, streams)| (Some(counts), streams))?,
+    let (counts, skipped, streams) = match with_work(queue).await {
+        Err(error) if error.has_code(ErrorCode::PermissionDenied) => (None, None, Vec::new()),
+        found => found.map(|(counts, skipped, streams)| (Some(counts), Some(skipped), streams))?,
     };
     if json {
         return print_json(
-            &json!({"name": queue.path.stream, "queue": spec, "counts": counts, "streams": streams}),
+            &json!({"name": queue.path.stream, "queue": spec, "counts": counts, "skipped": skipped,
+                "streams": streams}),
         );
     }
     let by_status = || counts.into_iter().flat_map(QueueCounts::by_status);
@@ -40,10 +41,14 @@ pub async fn show(queue: &Stream, spec: &QueueSpec, json: bool) -> Result<()> {
                 .then(|| "unknown without the read permission on the prefix".to_owned()),
         ),
     ];
+    let skipped = skipped
+        .filter(|count| *count > 0)
+        .map(|count| format!("{count} (records that were removed before they were handled)"));
     print_fields(
         fields
             .into_iter()
-            .chain(by_status().map(|(status, count)| (status.as_str(), Some(count.to_string())))),
+            .chain(by_status().map(|(status, count)| (status.as_str(), Some(count.to_string()))))
+            .chain([("skipped", skipped)]),
     )?;
     if streams.is_empty() {
         return Ok(());
@@ -67,10 +72,10 @@ pub async fn show(queue: &Stream, spec: &QueueSpec, json: bool) -> Result<()> {
     }
 }
 
-/// The counts, and the first streams that are not idle. Those that need attention come first.
-async fn with_work(queue: &Stream) -> Result<(QueueCounts, Vec<QueuedStream>), Error> {
+/// The counts, the skipped records, and the first streams that are not idle. Those that need attention come first.
+async fn with_work(queue: &Stream) -> Result<(QueueCounts, u64, Vec<QueuedStream>), Error> {
     use QueueStatus::{Delayed, Leased, Parked, Ready};
-    let (mut counts, mut streams) = (QueueCounts::default(), Vec::new());
+    let (mut counts, mut skipped, mut streams) = (QueueCounts::default(), 0, Vec::new());
     for status in [Parked, Delayed, Leased, Ready] {
         let mut after = Some(String::new());
         while let Some(start) = after.filter(|_| streams.len() < SHOWN_MAX) {
@@ -79,10 +84,10 @@ async fn with_work(queue: &Stream) -> Result<(QueueCounts, Vec<QueuedStream>), E
                 .query(async || queue.api.queued(Some(status), "", &start, limit).await)
                 .await?;
             streams.extend(page.streams);
-            (counts, after) = (page.counts, page.next_start_after);
+            (counts, skipped, after) = (page.counts, page.skipped, page.next_start_after);
         }
     }
-    Ok((counts, streams))
+    Ok((counts, skipped, streams))
 }
 
 fn row(it: &QueuedStream) -> Vec<String> {

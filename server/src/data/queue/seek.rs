@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use millrace_api::json::{QueueStatus, RefusedSeek, SeekRefusal, SeekTarget};
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{ExpectedPosition, QueueStatus, QueuedStream, RefusedSeek, SeekRefusal, SeekTarget};
 use millrace_api::limits::SEEK_STREAMS_MAX;
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
@@ -48,6 +49,8 @@ pub struct SeekArgs {
     from_start: bool,
 
     /// Continue at this sequence number
+    ///
+    /// To skip only the record at which a stream is parked, add 1 to the NEXT that `millrace show` prints.
     #[arg(long, value_name = "SEQ_NUM", group = "position", conflicts_with = "parked")]
     to: Option<SeqNum>,
 
@@ -75,17 +78,19 @@ pub async fn run(args: SeekArgs) -> Result<()> {
     if args.streams.is_empty() {
         seek_listed(&args, &queue, &mut tally).await?;
     }
-    for names in args.streams.chunks(SEEK_STREAMS_MAX) {
-        let mut targets = Vec::new();
-        for name in names {
-            let tail = if args.to_end {
-                tail_of(&queue, name).await?
-            } else {
-                None
-            };
-            targets.push(args.target(name.clone(), tail));
+    if args.to_end {
+        for name in &args.streams {
+            // A worker may have passed the listed tail by then, and would handle records again.
+            let listed = find(&queue, name).await?;
+            let target = args.target(name.clone(), listed.as_ref().map(|it| it.tail));
+            let expected = listed.map(|QueuedStream { tag, next, .. }| ExpectedPosition { tag, next });
+            tally.seek(&queue, &[target], expected.as_ref()).await?;
         }
-        tally.seek(&queue, &targets).await?;
+    } else {
+        for names in args.streams.chunks(SEEK_STREAMS_MAX) {
+            let targets: Vec<_> = names.iter().map(|name| args.target(name.clone(), None)).collect();
+            tally.seek(&queue, &targets, None).await?;
+        }
     }
     for RefusedSeek { stream, reason } in &tally.named {
         let why = match reason {
@@ -135,7 +140,7 @@ async fn seek_listed(args: &SeekArgs, queue: &Stream, tally: &mut Tally) -> Resu
             .into_iter()
             .map(|it| args.target(it.stream, Some(it.tail)))
             .collect();
-        tally.seek(queue, &targets).await?;
+        tally.seek(queue, &targets, None).await?;
         if noted.elapsed() >= PROGRESS_INTERVAL {
             noted = Instant::now();
             note(&format!("changed {} so far", count_of_streams(tally.changed)));
@@ -146,28 +151,35 @@ async fn seek_listed(args: &SeekArgs, queue: &Stream, tally: &mut Tally) -> Resu
 }
 
 /// `None` if the queue has no such stream, which the seek then reports.
-async fn tail_of(queue: &Stream, name: &StreamName) -> Result<Option<SeqNum>> {
+async fn find(queue: &Stream, name: &StreamName) -> Result<Option<QueuedStream>> {
     let page = queue
         .query(async || queue.api.queued(None, name, "", 1).await)
         .await?;
-    Ok(page
-        .streams
-        .iter()
-        .find(|it| it.stream == *name)
-        .map(|it| it.tail))
+    Ok(page.streams.into_iter().find(|it| it.stream == *name))
 }
 
 impl Tally {
-    async fn seek(&mut self, queue: &Stream, targets: &[SeekTarget]) -> Result<()> {
-        if !targets.is_empty() {
-            let refused = at_most_once(async || queue.api.seek(targets).await)
-                .await?
-                .refused;
-            self.changed += targets.len().saturating_sub(refused.len());
-            self.refused += refused.len();
-            self.named.extend(refused);
-            self.named.truncate(REFUSED_MAX);
-        }
+    async fn seek(
+        &mut self,
+        queue: &Stream,
+        targets: &[SeekTarget],
+        expected: Option<&ExpectedPosition>,
+    ) -> Result<()> {
+        let Some(first) = targets.first() else {
+            return Ok(());
+        };
+        let refused = match at_most_once(async || queue.api.seek(targets, expected).await).await {
+            // A worker has had it since it was listed.
+            Err(error) if error.has_code(ErrorCode::PositionChanged) => vec![RefusedSeek {
+                stream: first.stream.clone(),
+                reason: SeekRefusal::Leased,
+            }],
+            response => response?.refused,
+        };
+        self.changed += targets.len().saturating_sub(refused.len());
+        self.refused += refused.len();
+        self.named.extend(refused);
+        self.named.truncate(REFUSED_MAX);
         Ok(())
     }
 }

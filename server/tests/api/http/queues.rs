@@ -68,6 +68,13 @@ fn bodies(job: &Value) -> Vec<&str> {
     records.map(|it| it["body"].as_str().unwrap()).collect()
 }
 
+async fn metric(node: &TestNode, api: &Api, name: &str) -> u64 {
+    let metrics = Reply::of(api.client.get(node.metrics_url())).await.body;
+    let metrics = String::from_utf8_lossy(&metrics);
+    let value = metrics.lines().find_map(|it| it.strip_prefix(name));
+    value.unwrap().trim().parse().unwrap()
+}
+
 async fn listed(api: &Api, query: &str) -> Value {
     api.get(&format!("/streams/q/watched?{query}"))
         .await
@@ -131,6 +138,112 @@ async fn commands_are_left_out_but_a_close_and_trimmed_records_are_reported() {
     assert_eq!((bodies(&job), &job["closed"]), (vec![], &json!(true)));
     ack(&api, &job).await.expect(204);
     assert_no_work(&api).await;
+}
+
+#[tokio::test]
+async fn removed_records_are_counted_but_removed_commands_are_not() {
+    // The commands are found in the metadata after a flush, and otherwise by a read.
+    for flushes in [false, true] {
+        let node = TestNode::start(|it| {
+            it.flush_interval = Some(Duration::from_millis(if flushes { 50 } else { 3_600_000 }))
+        });
+        let api = Api::on(&node).await;
+        create(&api, "q", json!({"prefix": "s"})).await.expect(201);
+        append(&api, "s1", &["a"]).await;
+        let job = claim(&api, json!({})).await;
+        // The worker fences, and trims what it has handled.
+        command(&api, "s1", "fence", "").await;
+        command(&api, "s1", "trim", "\0\0\0\0\0\0\0\u{2}").await;
+        ack(&api, &job).await.expect(204);
+        assert_no_work(&api).await;
+        assert_eq!(listed(&api, "").await["skipped"], 0);
+
+        append(&api, "s1", &["b", "c"]).await;
+        command(&api, "s1", "fence", "").await;
+        command(&api, "s1", "trim", "\0\0\0\0\0\0\0\u{6}").await;
+        if flushes {
+            eventually("they are counted without a worker", async || {
+                listed(&api, "").await["skipped"] != 0
+            })
+            .await;
+        }
+        let job = claim(&api, json!({})).await;
+        assert_eq!((bodies(&job), &job["skipped"]), (vec![], &json!(2)));
+        ack(&api, &job).await.expect(204);
+        assert_eq!(listed(&api, "").await["skipped"], 2);
+        assert_eq!(
+            metric(&node, &api, "millrace_queue_skipped_records_total{}").await,
+            2
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_stream_is_parked_at_its_bad_record_and_a_conditional_seek_skips_only_that() {
+    let (_node, api) = queued().await;
+    append(&api, "s1", &["a", "bad", "c"]).await;
+    let job = claim(&api, json!({})).await;
+    api.post("/streams/q/fail", json!({"lease": job["lease"]}))
+        .await
+        .expect(204);
+    append(&api, "s1", &["d", "e"]).await;
+    for (body, attempt) in [("a", 2), ("bad", 1), ("bad", 2)] {
+        let mut job = claim(&api, json!({})).await;
+        assert_eq!((bodies(&job), &job["attempt"]), (vec![body], &json!(attempt)));
+        // Without progress, it is a failure.
+        job["next"] = 1.into();
+        ack(&api, &job).await.expect(204);
+    }
+    let row = listed(&api, "state=parked").await["streams"][0].take();
+    assert_eq!(
+        (&row["next"], &row["error"]),
+        (&json!(1), &json!("acknowledged without progress"))
+    );
+
+    let seek = async |stream: &str, tag: &Value, next: u64| {
+        let request =
+            json!({"streams": [{"stream": stream, "next": 2}], "expected": {"tag": tag, "next": next}});
+        api.post("/streams/q/seek", request).await
+    };
+    for (stream, tag, next) in [
+        ("s1", &row["tag"], 0),
+        ("s1", &json!("0"), 1),
+        ("s2", &row["tag"], 1),
+    ] {
+        seek(stream, tag, next)
+            .await
+            .expect_error(409, "position_changed");
+    }
+    assert_eq!(
+        seek("s1", &row["tag"], 1).await.expect(200).json()["refused"],
+        json!([])
+    );
+    for expected in [&["c"][..], &["d", "e"]] {
+        let job = claim(&api, json!({"wait": 0})).await;
+        assert_eq!(bodies(&job), expected);
+        ack(&api, &job).await.expect(204);
+    }
+    seek("s1", &row["tag"], 1)
+        .await
+        .expect_error(409, "position_changed");
+}
+
+#[tokio::test]
+async fn a_dead_workers_stream_is_ready_and_a_late_one_can_still_acknowledge() {
+    let (node, api) = queued().await;
+    append(&api, "s1", &["a"]).await;
+    let job = claim(&api, json!({"lease_secs": 1})).await;
+    eventually("the lease is over", async || {
+        listed(&api, "").await["counts"]["ready"] == 1
+    })
+    .await;
+    assert_eq!(listed(&api, "state=ready").await["streams"][0]["state"], "ready");
+    assert_eq!(listed(&api, "state=leased").await["streams"], json!([]));
+    for (state, count) in [("ready", 1), ("leased", 0)] {
+        let name = format!("millrace_queue_streams{{state=\"{state}\"}}");
+        assert_eq!(metric(&node, &api, &name).await, count);
+    }
+    ack(&api, &job).await.expect(204);
 }
 
 #[tokio::test]
@@ -284,6 +397,11 @@ async fn bad_requests_name_their_cause() {
         ),
         ("/q/seek", json!({"streams": [{"stream": "plain"}]}), "prefix"),
         ("/q/seek", json!({"streams": many}), "at most"),
+        (
+            "/q/seek",
+            json!({"streams": [], "expected": {"tag": "1", "next": 0}}),
+            "exactly one",
+        ),
     ] {
         let reply = api.post(&format!("/streams{path}"), body).await;
         let message = reply.json()["message"].to_string();
@@ -493,13 +611,9 @@ async fn a_worker_that_has_stopped_reading_keeps_no_stream_while_it_waits_for_me
         }
         unread.push(response);
     }
-    let metrics = Reply::of(operator.client.get(node.metrics_url())).await.body;
-    let metrics = String::from_utf8_lossy(&metrics);
-    let extensions = metrics
-        .lines()
-        .find_map(|it| it.strip_prefix("millrace_queue_items_total{kind=\"extend\"} "));
+    let extensions = metric(&node, &operator, "millrace_queue_items_total{kind=\"extend\"}").await;
     // It gives up after a quarter of its lease.
-    assert!(extensions.unwrap().parse::<u64>().unwrap() <= 2, "{extensions:?}");
+    assert!(extensions <= 2, "{extensions}");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::config::{RetentionPolicy, StreamConfig};
 use millrace_api::durable::Expiry;
-use millrace_api::json::{AckRequest, Claimed, SeekTarget};
+use millrace_api::json::{AckRequest, Claimed, SeekRequest, SeekTarget};
 use millrace_metadata::record::watch::Watch;
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
@@ -68,9 +68,12 @@ async fn a_job_reports_expired_records_even_if_none_is_left() {
     create(&node, "q").await.unwrap();
     node.append(&name, &[b"a", b"b", b"c"]).await.unwrap();
     eventually("they expire", async || node.read_all(&name).await.is_empty()).await;
+    let skipped = || node.meta.state().queue_totals().unwrap().skipped;
+    assert_eq!(skipped(), 3);
     let job = claim(&node).await;
     assert_eq!((job.skipped, job.next), (3, 3));
     ack(&node, job).await;
+    assert_eq!(skipped(), 3);
     node.stop().await;
 }
 
@@ -95,6 +98,7 @@ async fn a_claim_renews_a_ttl_but_its_lease_does_not() {
             .is_err()
     })
     .await;
+    assert_eq!(node.meta.state().queue_totals().unwrap().skipped, 1);
     node.stop().await;
 }
 
@@ -117,6 +121,45 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.ok().flatten().map(|it| it.claimed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_its_owner_acknowledged_before_it_knew_the_queue_waits_for_no_flush() {
+    let hourly = |it: &mut Settings| it.flush_interval = Some(Duration::from_secs(3600));
+    let node = Running::in_memory(env(), hourly).await;
+    node.create(&stream("s")).await.unwrap();
+    node.append(&stream("s"), &[b"a"]).await.unwrap();
+    create(&node, "q").await.unwrap();
+    assert_eq!(try_claim(&node, 1, 60).await.map(|it| it.next), Some(1));
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_does_not_wait_finds_all_work() {
+    let hourly = |it: &mut Settings| it.flush_interval = Some(Duration::from_secs(3600));
+    let node = Running::in_memory(env(), hourly).await;
+    create(&node, "q").await.unwrap();
+    node.create(&stream("s")).await.unwrap();
+    for next in 1..4 {
+        node.append(&stream("s"), &[b"a"]).await.unwrap();
+        let job = try_claim(&node, 0, 60).await.expect("a job");
+        assert_eq!(job.next, next);
+        ack(&node, job).await;
+    }
+    // Passing over these takes longer than a claim may.
+    for number in 0..150 {
+        let name = stream(&format!("commands-{number}"));
+        node.create(&name).await.unwrap();
+        node.trim(&name, 0).await;
+    }
+    node.append(&stream("s"), &[b"a"]).await.unwrap();
+    let mut streams = Vec::new();
+    while let Some(job) = try_claim(&node, 0, 60).await {
+        streams.push(job.stream.clone());
+        ack(&node, job).await;
+    }
+    assert!(streams.len() > 1 && streams.contains(&stream("s")), "{streams:?}");
+    node.stop().await;
 }
 
 /// Commits then wait for the store.
@@ -229,10 +272,13 @@ async fn a_stop_waits_until_it_has_given_back_an_undelivered_lease() {
             .seek(
                 &node.basin,
                 &stream("q"),
-                vec![SeekTarget {
-                    stream: stream("s"),
-                    next: None,
-                }],
+                SeekRequest {
+                    streams: vec![SeekTarget {
+                        stream: stream("s"),
+                        next: None,
+                    }],
+                    expected: None,
+                },
             )
             .await
             .unwrap();

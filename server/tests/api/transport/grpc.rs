@@ -325,7 +325,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         }
         Call::Seek => {
             let streams = vec![SeekTarget { stream: format!("{stream}-source"), next: Some(1) }];
-            let reply: SeekResponse = unary(api, "QueueService/Seek", SeekRequest { basin, queue: stream, streams }).await?;
+            let reply: SeekResponse = unary(api, "QueueService/Seek", SeekRequest { basin, queue: stream, streams, expected: None }).await?;
             json!(format!("{reply:?}"))
         }
         Call::ListQueued => {

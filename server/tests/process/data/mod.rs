@@ -6,6 +6,7 @@ mod input;
 mod long_uploads;
 mod prefix;
 mod proxies;
+mod queues;
 
 use std::fs::File;
 use std::io::{PipeWriter, Write};

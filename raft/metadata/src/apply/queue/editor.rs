@@ -25,6 +25,8 @@ pub struct Queue {
     pub state: QueueState,
     stored: QueueState,
     pub expired_leases: u64,
+    /// The last stream that has raised the count of skipped records.
+    pub last_skipped: Option<StreamId>,
     /// Its last row is gone, so its state goes too.
     pub is_purged: bool,
 }
@@ -43,6 +45,7 @@ impl Editor {
                 state,
                 stored: state,
                 expired_leases: 0,
+                last_skipped: None,
                 is_purged: false,
             })
         }))
@@ -61,6 +64,12 @@ impl Editor {
             all.delayed = (all.delayed + new.delayed).saturating_sub(old.delayed);
             all.parked = (all.parked + new.parked).saturating_sub(old.parked);
             totals.expired_leases += queue.expired_leases;
+            if let Some(stream) = queue.last_skipped {
+                totals.skipped = totals
+                    .skipped
+                    .saturating_add(queue.state.skipped - queue.stored.skipped);
+                (totals.last_skipped_queue, totals.last_skipped_stream) = (Some(id), Some(stream));
+            }
             if queue.is_purged {
                 txn.remove::<QueueStates>(&id);
             } else if queue.state != queue.stored {
@@ -86,12 +95,18 @@ impl Queue {
         RowState::Ready { ticket }
     }
 
-    /// The row, without attempts, of a stream at this position if only its flushed records are known.
-    pub fn settled(&mut self, next: SeqNum, flushed: SeqNum) -> Option<QueueRow> {
-        if next < flushed {
-            return Some(QueueRow::at(next, self.ready()));
+    /// The row of a stream that no worker has, if only its flushed records are known.
+    pub fn settled(&mut self, row: QueueRow, flushed: SeqNum) -> Option<QueueRow> {
+        if row.next < flushed {
+            return Some(self.readied(row));
         }
-        (next > flushed && !planted(Bug::QueueAheadDeleted)).then(|| QueueRow::at(next, RowState::Ahead))
+        let state = RowState::Ahead;
+        (row.next > flushed && !planted(Bug::QueueAheadDeleted)).then_some(QueueRow { state, ..row })
+    }
+
+    pub fn readied(&mut self, row: QueueRow) -> QueueRow {
+        let state = self.ready();
+        QueueRow { state, ..row }
     }
 
     /// Replaces a stream's row. `old` is the state of the stored one.

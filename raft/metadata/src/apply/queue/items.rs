@@ -11,10 +11,12 @@ use crate::apply::Outcome;
 use crate::command::{ChangeQueues, QUEUE_ITEMS_MAX, QueueChange, QueueOutcome, Response};
 use crate::error::StoreError;
 use crate::query::View;
+use crate::record::StreamRecord;
 use crate::record::queue::{QueueRow, RowState, TIMER_AHEAD_MAX_MS};
 use crate::refused::Refused;
 use crate::state::table::{QueueTickets, ReadTable, Streams, Table};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 /// Leases and delays that one claim ends. More than one, so that they cannot pile up while claims come.
 const DUE_PER_CLAIM: usize = 4;
@@ -29,12 +31,14 @@ pub fn change(txn: &mut Txn<'_>, c: &ChangeQueues) -> Outcome<Response> {
         return Err(Refused::Invalid(why).into());
     }
     let (mut editor, mut outcomes) = (Editor::default(), Vec::with_capacity(c.items.len()));
+    let counts_removed = txn.version()?.has(Feature::QueueSkips);
     for item in &c.items {
         outcomes.push(match editor.open(txn, item.queue)? {
             Some(queue) => Step {
                 txn: &mut *txn,
                 queue,
                 now_ms: c.now_ms,
+                counts_removed,
             }
             .apply(&item.change)?,
             None => QueueOutcome::QueueGone,
@@ -48,6 +52,7 @@ struct Step<'s, 'a> {
     txn: &'s mut Txn<'a>,
     queue: &'s mut Queue,
     now_ms: u64,
+    counts_removed: bool,
 }
 
 type Applied = Result<QueueOutcome, StoreError>;
@@ -60,9 +65,17 @@ impl Step<'_, '_> {
             _ if is_deleted => Ok(QueueOutcome::QueueGone),
             QueueChange::Purge => Ok(QueueOutcome::NoWork),
             QueueChange::Wake { stream, tail } => self.wake(*stream, *tail),
-            QueueChange::Claim { nonce, lease_ms } => self.claim(*nonce, *lease_ms),
-            QueueChange::Seek { stream, next } => self.seek(*stream, *next),
-            QueueChange::Ack { lease, next } => self.ack(*lease, *next),
+            QueueChange::Claim {
+                nonce,
+                lease_ms,
+                job_len,
+            } => self.claim(*nonce, *lease_ms, *job_len),
+            QueueChange::Seek {
+                stream,
+                next,
+                expected,
+            } => self.seek(*stream, *next, *expected),
+            QueueChange::Ack { lease, next, tail } => self.ack(*lease, *next, *tail),
             QueueChange::Extend { lease, lease_ms } => self.with_lease(*lease, |step, row| {
                 // An extension that is committed late must not undo a newer one.
                 let left_ms = row.state.timer_ms().unwrap_or(0).saturating_sub(step.now_ms);
@@ -70,10 +83,18 @@ impl Step<'_, '_> {
                 let state = step.leased(lease.nonce, kept_ms.max(*lease_ms));
                 Some(QueueRow { state, ..row })
             }),
-            QueueChange::Fail { lease, error } => self.with_lease(*lease, |step, row| {
+            QueueChange::Fail { lease, error, tail } => self.with_lease(*lease, |step, row| {
                 let delay_ms = (DELAY_MIN_MS << row.attempts.min(16)).min(DELAY_MAX_MS);
                 let until_ms = step.now_ms.saturating_add(delay_ms);
-                Some(step.failed(row, error, RowState::Delayed { until_ms }))
+                Some(retrying_before(
+                    step.failed(row, error, RowState::Delayed { until_ms }),
+                    *tail,
+                ))
+            }),
+            QueueChange::Skip { lease, end, commands } => self.with_lease(*lease, |step, mut row| {
+                row.add_commands(commands);
+                step.queue.count_removed(lease.stream, &mut row, *end);
+                Some(row)
             }),
             QueueChange::Release { lease, delay_ms } => self.with_lease(*lease, |step, row| {
                 let until_ms = step.now_ms.saturating_add(DELAY_MAX_MS.min(*delay_ms));
@@ -87,36 +108,46 @@ impl Step<'_, '_> {
     }
 
     /// `None` unless the queue delivers the stream.
-    fn flushed_tail(&self, stream: StreamId) -> Result<Option<SeqNum>, StoreError> {
+    fn delivered(&self, stream: StreamId) -> Result<Option<StreamRecord>, StoreError> {
         let record = self.txn.row::<Streams>(&stream)?;
-        Ok(record
-            .filter(|it| self.queue.record.delivers(it))
-            .map(|it| it.tail.seq_num))
+        Ok(record.filter(|it| self.queue.record.delivers(it)))
+    }
+
+    /// Counts what was trimmed during a lease that has ended.
+    fn count_trimmed(&mut self, stream: StreamId, row: &mut QueueRow) -> Result<(), StoreError> {
+        if self.counts_removed
+            && let Some(record) = self.delivered(stream)?
+        {
+            self.queue.count_removed(stream, row, record.trim);
+        }
+        Ok(())
     }
 
     fn wake(&mut self, stream: StreamId, tail: SeqNum) -> Applied {
-        let (old, next) = match self.queue.row(self.txn, stream)? {
-            Some(row) if row.state == RowState::Ahead => (Some(row.state), Some(row.next)),
+        let (old, row) = match self.queue.row(self.txn, stream)? {
+            Some(row) if row.state == RowState::Ahead => (Some(row.state), row),
             Some(_) => return Ok(QueueOutcome::Done),
-            None => (None, self.flushed_tail(stream)?),
+            None => match self.delivered(stream)? {
+                Some(record) => (None, QueueRow::at(record.tail.seq_num, RowState::Ahead)),
+                None => return Ok(QueueOutcome::StreamGone),
+            },
         };
-        let Some(next) = next else {
-            return Ok(QueueOutcome::StreamGone);
-        };
+        let next = row.next;
         if next < tail {
-            let row = QueueRow::at(next, self.queue.ready());
+            let row = self.queue.readied(row.moved_to(next));
             self.queue.put(self.txn, stream, old, Some(row));
         }
         Ok(QueueOutcome::Done)
     }
 
-    fn claim(&mut self, nonce: u64, lease_ms: u64) -> Applied {
+    fn claim(&mut self, nonce: u64, lease_ms: u64, job_len: u32) -> Applied {
         for stream in self.due()? {
             let mut row = self.indexed_row(stream)?;
             let (old, ready) = (row.state, self.queue.ready());
             if matches!(old, RowState::Leased { .. }) {
                 self.queue.expired_leases += 1;
                 row = self.failed(row, EXPIRED, ready);
+                self.count_trimmed(stream, &mut row)?;
             } else {
                 row.state = ready;
             }
@@ -127,6 +158,7 @@ impl Step<'_, '_> {
         };
         let mut row = self.indexed_row(stream)?;
         let old = std::mem::replace(&mut row.state, self.leased(nonce, lease_ms));
+        row.job_len = job_len;
         let QueueRow { next, attempts, .. } = row;
         self.queue.put(self.txn, stream, Some(old), Some(row));
         Ok(QueueOutcome::Granted {
@@ -191,15 +223,17 @@ impl Step<'_, '_> {
     fn failed(&self, row: QueueRow, error: &str, retry: RowState) -> QueueRow {
         let attempts = row.attempts.saturating_add(1);
         let max_attempts = self.queue.record.watch.as_ref().and_then(|it| it.max_attempts);
+        let is_first = row.job_len > 0 && row.retry_end <= row.first_kept();
         QueueRow {
-            next: row.next,
             attempts,
+            retry_end: if is_first { row.job_end() } else { row.retry_end },
             error: error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned(),
             state: if Some(attempts) < max_attempts {
                 retry
             } else {
                 RowState::Parked
             },
+            ..row
         }
     }
 
@@ -214,42 +248,54 @@ impl Step<'_, '_> {
         else {
             return Ok(QueueOutcome::LeaseLost);
         };
-        let (old, new) = (row.state, edit(self, row));
+        let (old, mut new) = (row.state, edit(self, row));
+        if let Some(row) = new.as_mut().filter(|it| !it.state.is_leased_with(lease.nonce)) {
+            self.count_trimmed(lease.stream, row)?;
+        }
         self.queue.put(self.txn, lease.stream, Some(old), new);
         Ok(QueueOutcome::Done)
     }
 
-    fn ack(&mut self, lease: Lease, next: SeqNum) -> Applied {
-        let Some(flushed) = self.flushed_tail(lease.stream)? else {
+    fn ack(&mut self, lease: Lease, next: SeqNum, tail: Option<SeqNum>) -> Applied {
+        let Some(record) = self.delivered(lease.stream)? else {
             return Ok(QueueOutcome::LeaseLost);
         };
         self.with_lease(lease, |step, row| {
-            let settled = step.queue.settled(next.max(row.next), flushed)?;
-            let state = settled.state;
-            Some(if next > row.next {
-                settled
+            let row = retrying_before(if next > row.next { row.moved_to(next) } else { row }, tail);
+            if Some(row.next) < tail && !planted(Bug::QueueWakeLost) {
+                Some(step.queue.readied(row))
             } else {
-                QueueRow { state, ..row }
-            })
+                step.queue.settled(row, record.tail.seq_num)
+            }
         })
     }
 
-    fn seek(&mut self, stream: StreamId, next: Option<SeqNum>) -> Applied {
-        let Some(flushed) = self.flushed_tail(stream)? else {
+    fn seek(&mut self, stream: StreamId, next: Option<SeqNum>, expected: Option<SeqNum>) -> Applied {
+        let Some(record) = self.delivered(stream)? else {
             return Ok(QueueOutcome::StreamGone);
         };
-        let row = self.queue.row(self.txn, stream)?;
-        let (old, position) = (row.as_ref().map(|it| it.state), row.map_or(flushed, |it| it.next));
-        if matches!(old, Some(RowState::Leased { until_ms, .. }) if until_ms > self.now_ms) {
+        let (row, flushed) = (self.queue.row(self.txn, stream)?, record.tail.seq_num);
+        let old = row.as_ref().map(|it| it.state);
+        let mut row = row.unwrap_or(QueueRow::at(flushed, RowState::Ahead));
+        if expected.is_some_and(|it| it != row.next) {
+            return Ok(QueueOutcome::PositionChanged);
+        }
+        if row.state.is_leased_at(self.now_ms) {
             return Ok(QueueOutcome::Leased);
         }
+        self.count_trimmed(stream, &mut row)?;
         // The old row shows that unflushed records exist, for which no further wake-up may come.
-        let known_tail = position + u64::from(old.is_some_and(|it| it != RowState::Ahead));
-        let next = next.unwrap_or(position);
+        let known_tail = row.next + u64::from(row.state != RowState::Ahead);
+        let next = next.unwrap_or(row.next);
+        let mut row = row.moved_to(next);
+        if self.counts_removed {
+            // Going back to records that are already removed loses no work.
+            row.removed_end = row.removed_end.max(record.trim);
+        }
         let new = if next < known_tail {
-            Some(QueueRow::at(next, self.queue.ready()))
+            Some(self.queue.readied(row))
         } else {
-            self.queue.settled(next, flushed)
+            self.queue.settled(row, flushed)
         };
         self.queue.put(self.txn, stream, old, new);
         Ok(QueueOutcome::Done)
@@ -265,6 +311,12 @@ impl Step<'_, '_> {
         }
         Ok(QueueOutcome::Done)
     }
+}
+
+/// No failed job has reached beyond the stream's tail.
+fn retrying_before(row: QueueRow, tail: Option<SeqNum>) -> QueueRow {
+    let retry_end = row.retry_end.min(tail.unwrap_or(SeqNum::MAX));
+    QueueRow { retry_end, ..row }
 }
 
 fn corrupt(queue: StreamId) -> StoreError {

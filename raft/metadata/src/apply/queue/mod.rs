@@ -5,6 +5,9 @@
 
 mod editor;
 mod items;
+mod removed;
+
+use std::collections::BTreeMap;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
@@ -12,19 +15,33 @@ use millrace_api::position::SeqNum;
 
 use self::editor::{Editor, Queue};
 pub(super) use self::items::change;
+use crate::command::CommitFlush;
 use crate::error::StoreError;
 use crate::query::View;
 use crate::record::StreamRecord;
-use crate::record::queue::{QueueState, RowState};
+use crate::record::queue::{CommandRun, QueueRow, QueueState, RowState};
 use crate::state::kv::Read;
-use crate::state::table::{QueueRows, QueueStates, ReadTable, Streams, Table};
+use crate::state::table::{DeletingBasins, QueueRows, QueueStates, ReadTable, Streams, Table};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 /// Rows that a restore or a recovery changes at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
-/// Follows the flushed tails and deletions that `txn` has written. Call it once, after those writes.
-pub fn follow(txn: &mut Txn<'_>) -> Result<(), StoreError> {
+/// How an entry has changed a stream.
+struct Change<'a> {
+    old: &'a StreamRecord,
+    new: &'a StreamRecord,
+    /// Among the newly flushed records.
+    commands: &'a [CommandRun],
+    /// Set if the entry is a flush, whose trims may be those of a worker.
+    flushed_at_ms: Option<u64>,
+    counts_removed: bool,
+}
+
+/// Follows the flushed tails, trim points and deletions that `txn` has written. Call it once, after those writes.
+pub fn follow(txn: &mut Txn<'_>, flush: Option<&CommitFlush>) -> Result<(), StoreError> {
+    let has_skips = txn.version()?.has(Feature::QueueSkips);
     let written = txn.written::<Streams>(&[])?;
     let (mut finder, mut changed) = (View::new(&*txn).watch_finder(), Vec::new());
     for (id, _) in written {
@@ -34,44 +51,71 @@ pub fn follow(txn: &mut Txn<'_>) -> Result<(), StoreError> {
         let queues = finder.queues_of(new.basin, &new.name)?;
         if !queues.is_empty()
             && let Some(old) = txn.base().row::<Streams>(&id)?
-            && (new.tail.seq_num > old.tail.seq_num || new.deletion != old.deletion)
+            && (new.tail.seq_num > old.tail.seq_num
+                || new.deletion != old.deletion
+                || (has_skips && new.trim > old.trim))
         {
             changed.push((old, new, queues));
         }
     }
     drop(finder);
+    let mut commands = BTreeMap::<StreamId, Vec<CommandRun>>::new();
+    for flushed in flush.iter().flat_map(|it| &it.streams) {
+        if !flushed.commands.is_empty() {
+            commands
+                .entry(flushed.stream)
+                .or_default()
+                .extend(&flushed.commands);
+        }
+    }
     let mut editor = Editor::default();
     for (old, new, queues) in changed {
+        // The queues go with their basin.
+        let is_with_basin = new.deletion.is_some() && txn.row::<DeletingBasins>(&new.basin)?.is_some();
+        let change = Change {
+            old: &old,
+            new: &new,
+            commands: commands.get(&new.id).map_or(&[], Vec::as_slice),
+            flushed_at_ms: flush.map(|it| it.now_ms),
+            counts_removed: has_skips && !is_with_basin,
+        };
         for id in queues {
             if let Some(queue) = editor.open(txn, id)?.filter(|it| it.record.delivers(&old)) {
-                follow_stream(txn, queue, old.tail.seq_num, &new)?;
+                follow_stream(txn, queue, &change)?;
             }
         }
     }
     editor.save(txn)
 }
 
-fn follow_stream(
-    txn: &mut Txn<'_>,
-    queue: &mut Queue,
-    old_tail: SeqNum,
-    new: &StreamRecord,
-) -> Result<(), StoreError> {
-    let (row, flushed) = (queue.row(txn, new.id)?, new.tail.seq_num);
-    let replacement = match &row {
-        _ if new.deletion.is_some() => None,
-        None => queue.settled(
-            if planted(Bug::QueueRowAtNewTail) {
-                flushed
-            } else {
-                old_tail
-            },
-            flushed,
-        ),
-        Some(row) if row.state == RowState::Ahead && row.next <= flushed => queue.settled(row.next, flushed),
-        Some(_) => return Ok(()),
+fn follow_stream(txn: &mut Txn<'_>, queue: &mut Queue, change: &Change<'_>) -> Result<(), StoreError> {
+    let Change { old, new, .. } = *change;
+    let (stored, flushed) = (queue.row(txn, new.id)?, new.tail.seq_num);
+    let mut replacement = match (stored.clone(), new.deletion) {
+        (Some(row), Some(deletion)) if change.counts_removed => {
+            queue.count_deleted(old, row, deletion.at_ms);
+            None
+        }
+        (_, Some(_)) => None,
+        (None, None) if planted(Bug::QueueRowAtNewTail) => None,
+        (None, None) => queue.settled(QueueRow::at(old.tail.seq_num, RowState::Ahead), flushed),
+        (Some(row), None) if row.state == RowState::Ahead && row.next <= flushed => {
+            let next = row.next;
+            queue.settled(row.moved_to(next), flushed)
+        }
+        (row, None) => row,
     };
-    queue.put(txn, new.id, row.map(|it| it.state), replacement);
+    if let Some(row) = &mut replacement
+        && change.counts_removed
+    {
+        row.add_commands(change.commands);
+        if !change.flushed_at_ms.is_some_and(|ms| row.state.is_leased_at(ms)) {
+            queue.count_removed(new.id, row, new.trim);
+        }
+    }
+    if replacement != stored {
+        queue.put(txn, new.id, stored.map(|it| it.state), replacement);
+    }
     Ok(())
 }
 
@@ -101,17 +145,17 @@ fn rewind_in(
         return Ok(());
     }
     let (row, flushed) = (queue.row(txn, stream.id)?, stream.tail.seq_num);
-    let (old, next) = (
-        row.as_ref().map(|it| it.state),
-        row.as_ref().map_or(flushed, |it| it.next).min(next),
-    );
-    let new = match row {
+    let old = row.as_ref().map(|it| it.state);
+    let mut row = row.unwrap_or(QueueRow::at(flushed, RowState::Ahead));
+    // Other records will have the later sequence numbers.
+    row.commands.retain(|it| it.end <= next);
+    row.retry_end = row.retry_end.min(next);
+    row.removed_end = row.removed_end.min(next).min(stream.trim);
+    let next = row.next.min(next);
+    let new = match row.state {
         // It keeps its place and its attempts.
-        Some(mut row) if matches!(row.state, RowState::Ready { .. } | RowState::Parked) => {
-            row.next = next;
-            Some(row)
-        }
-        _ => queue.settled(next, flushed),
+        RowState::Ready { .. } | RowState::Parked => Some(QueueRow { next, ..row }),
+        _ => queue.settled(row.moved_to(next), flushed),
     };
     queue.put(txn, stream.id, old, new);
     Ok(())

@@ -147,6 +147,7 @@ impl ReadSession {
             basin,
             stream,
             intent,
+            reads_trimmed,
             ..
         }: Lookup<'_>,
         resolved: Resolved,
@@ -187,7 +188,7 @@ impl ReadSession {
                 Extent::Limited
             },
             view: None,
-            begun: None,
+            begun: reads_trimmed.then_some(0),
             frames: VecDeque::new(),
             source: Source::Unknown,
             setbacks: Setbacks::default(),

@@ -1,0 +1,93 @@
+//! What an operator and a worker learn when a queue's records are bad, removed or restored.
+
+use anyhow::Result;
+use millrace_client::{ClaimOptions, Client, Job, Queue, StreamState};
+use millrace_testkit::wait::eventually;
+
+use super::Shell;
+use crate::support::{Node, Server};
+
+fn queue(server: &Server) -> Result<Queue> {
+    let client = Client::builder().endpoints([server.url()]).build()?;
+    Ok(client.basin("test-basin")?.queue("jobs")?)
+}
+
+async fn claim(queue: &Queue) -> Result<Job> {
+    Ok(queue.claim(ClaimOptions::default()).await?.expect("a job"))
+}
+
+/// Acknowledges a job, and returns its tag and sequence numbers.
+async fn handle(queue: &Queue) -> Result<(String, Vec<u64>)> {
+    let job = claim(queue).await?;
+    queue.ack(&job.lease, job.next).await?;
+    Ok((job.tag, job.records.iter().map(|it| it.seq_num).collect()))
+}
+
+#[tokio::test]
+async fn an_operator_skips_one_bad_record_and_learns_of_deleted_ones() -> Result<()> {
+    let (shell, _, server) = Shell::start(&["--flush-interval=100ms"]).await;
+    shell.ok("$M create $B/jobs --queue s --max-attempts 2").await;
+    let queue = queue(&server)?;
+    shell.ok("seq 4 | $M append $S").await;
+    for _ in 0..4 {
+        let job = claim(&queue).await?;
+        if job.records.iter().any(|it| it.seq_num == 1) {
+            queue.fail(&job.lease, "bad").await?;
+        } else {
+            queue.ack(&job.lease, job.next).await?;
+        }
+    }
+    let parked = queue.list(None, "").await?.streams.remove(0);
+    assert_eq!((parked.state, parked.next), (StreamState::Parked, 1));
+    shell.ok("$M seek $B/jobs s --to 2").await;
+    let outdated = queue.seek_if_unchanged(&parked, Some(4)).await.unwrap_err();
+    assert_eq!(outdated.code(), Some("position_changed"));
+    assert_eq!(handle(&queue).await?.1[0], 2);
+    shell.ok("$M seek $B/jobs s --to-end").await;
+
+    shell.ok("echo lost | $M append $S").await;
+    eventually("it is ready", async || {
+        queue.list(None, "").await.unwrap().ready == 1
+    })
+    .await;
+    shell.ok("$M delete $S").await;
+    let warns = |line: &str| line.contains("WARN") && line.contains("test-basin/jobs");
+    eventually("the node warns", async || server.output().lines().any(warns)).await;
+    assert_eq!(queue.list(None, "").await?.skipped, 1);
+    shell.ok("$M show $B/jobs | grep 'skipped.* 1 '").await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restore_keeps_the_keys_of_its_records_and_gives_new_records_new_ones() -> Result<()> {
+    let (shell, _, server) = Shell::start(&[]).await;
+    shell
+        .ok("$M create $B/jobs --queue s; printf 'a\\nb\\n' | $M append $S")
+        .await;
+    shell
+        .ok("$M backup create --to file://$PWD/backups --data-dir node-data")
+        .await;
+    let (old_tag, _) = handle(&queue(&server)?).await?;
+
+    let node = Node::local(shell.scratch.path(), "restored");
+    let restore = format!(
+        "$M restore --from file://$PWD/backups --data-dir restored-data --store {}",
+        node.store
+    );
+    shell.ok(&restore).await;
+    let restored = node.start().await?;
+    let (api, queue) = (restored.api().in_basin("test-basin"), queue(&restored)?);
+    api.append("s", "new").await?;
+    assert_eq!(handle(&queue).await?, (old_tag.clone(), vec![0, 1]));
+    let (new_tag, seq_nums) = handle(&queue).await?;
+    assert!(new_tag != old_tag && seq_nums == [2]);
+
+    // A job that begins behind trimmed records has the tag of its own.
+    api.append("s", "newer").await?;
+    shell
+        .ok(&format!("$M trim $S --before 2 --url {}", restored.url()))
+        .await;
+    queue.seek("s", Some(0)).await?;
+    assert_eq!(handle(&queue).await?.0, new_tag);
+    Ok(())
+}
