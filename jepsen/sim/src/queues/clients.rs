@@ -149,10 +149,19 @@ impl Queues {
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         };
+        if let Err(wrong) = history.borrow().check_keys(&job) {
+            world.findings.add(format!("queues: {}: {wrong}", queue.name()));
+        }
         report(history.borrow_mut().delivered(&job, asked, trace::now()));
         let mut next = job.next;
         match behavior {
-            _ if job.stream == POISON => return queue.fail(&job.lease, "always").await,
+            _ if job.stream == POISON => {
+                return match job.records.first() {
+                    // One pool acknowledges as far as it has come.
+                    Some(bad) if number == 0 => queue.ack(&job.lease, bad.seq_num).await,
+                    _ => queue.fail(&job.lease, "always").await,
+                };
+            }
             1 => return queue.fail(&job.lease, "once").await,
             // It crashes.
             2 => return Ok(()),

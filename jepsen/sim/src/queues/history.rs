@@ -1,12 +1,12 @@
 //! What the workers of one queue have seen and sent, and the rules that it must follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
 use millrace_client::{Job, SequencedRecord};
 
-/// A stream's name and tag.
+/// A stream's name, and a tag of its jobs. A recovery gives its later records another.
 pub type Key = (String, String);
 
 #[derive(Default)]
@@ -14,6 +14,8 @@ pub struct History {
     streams: BTreeMap<Key, Stream>,
     /// Bodies are unique.
     bodies: BTreeMap<Vec<u8>, Key>,
+    /// The body for each idempotency key.
+    keys: BTreeMap<(Key, u64), Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -39,9 +41,33 @@ fn key(job: &Job) -> Key {
 }
 
 impl History {
-    /// Fails if the job repeats a committed record, or has one of another stream.
+    /// Fails if a record has had another idempotency key, or its key another record. No restore or recovery excuses that.
+    pub fn check_keys(&self, job: &Job) -> anyhow::Result<()> {
+        let key = key(job);
+        for record in &job.records {
+            let owner = self.bodies.get(&record.body[..]).unwrap_or(&key);
+            ensure!(
+                *owner == key,
+                "a record is delivered for both {owner:?} and {key:?}"
+            );
+            let known = self.keys.get(&(key.clone(), record.seq_num));
+            ensure!(
+                known.is_none_or(|body| body[..] == record.body[..]),
+                "two records are delivered as number {} of {key:?}",
+                record.seq_num
+            );
+        }
+        Ok(())
+    }
+
+    /// Fails if the job repeats a committed record, or retries several records at once.
     pub fn delivered(&mut self, job: &Job, asked: Duration, received: Duration) -> anyhow::Result<()> {
         let (key, first) = (key(job), job.records.first().map(|it| it.seq_num));
+        for record in &job.records {
+            self.bodies.insert(record.body.to_vec(), key.clone());
+            self.keys
+                .insert((key.clone(), record.seq_num), record.body.to_vec());
+        }
         let stream = self.streams.entry(key.clone()).or_default();
         stream.deliveries.push(Delivery {
             lease: job.lease.clone(),
@@ -55,16 +81,12 @@ impl History {
                 "{key:?} is delivered from {first:?} after position {next} was committed"
             );
         }
-        for record in &job.records {
-            let owner = self
-                .bodies
-                .entry(record.body.to_vec())
-                .or_insert_with(|| key.clone());
-            ensure!(
-                *owner == key,
-                "a record is delivered for both {owner:?} and {key:?}"
-            );
-        }
+        ensure!(
+            job.attempt == 1 || job.records.len() <= 1,
+            "attempt {} for {key:?} has {} records",
+            job.attempt,
+            job.records.len()
+        );
         Ok(())
     }
 
@@ -93,8 +115,9 @@ impl History {
     }
 
     /// When the record's acknowledgement was first sent.
-    pub fn sent(&self, key: &Key, seq_num: u64) -> Option<Duration> {
-        self.streams.get(key)?.sent.get(&seq_num).copied()
+    pub fn sent(&self, record: &SequencedRecord) -> Option<Duration> {
+        let stream = self.streams.get(self.bodies.get(&record.body[..])?)?;
+        stream.sent.get(&record.seq_num).copied()
     }
 
     /// Whether a worker had acknowledged by then that the record was removed.
@@ -103,17 +126,27 @@ impl History {
         skipped.any(|(end, sent)| seq_num < *end && *sent <= by)
     }
 
-    /// Fails if a delivery began behind one of these records before its acknowledgement was sent.
-    pub fn check_order(&self, key: &Key, records: &[SequencedRecord]) -> anyhow::Result<()> {
-        for delivery in self.streams.get(key).into_iter().flat_map(|it| &it.deliveries) {
-            for record in records.iter().filter(|it| Some(it.seq_num) < delivery.first) {
-                ensure!(
-                    self.sent(key, record.seq_num)
-                        .is_some_and(|sent| sent <= delivery.received),
-                    "a delivery of {key:?} from {:?} has skipped record {}",
-                    delivery.first,
-                    record.seq_num
-                );
+    /// Whether a job has reported removed records.
+    pub fn has_skipped(&self) -> bool {
+        self.streams.values().any(|it| !it.skipped.is_empty())
+    }
+
+    /// Fails if a delivery began behind one of a stream's records before its acknowledgement was sent.
+    pub fn check_order(&self, records: &[SequencedRecord]) -> anyhow::Result<()> {
+        let keys: BTreeSet<_> = records
+            .iter()
+            .filter_map(|it| self.bodies.get(&it.body[..]))
+            .collect();
+        for key in keys {
+            for delivery in &self.streams[key].deliveries {
+                for record in records.iter().filter(|it| Some(it.seq_num) < delivery.first) {
+                    ensure!(
+                        self.sent(record).is_some_and(|sent| sent <= delivery.received),
+                        "a delivery of {key:?} from {:?} has skipped record {}",
+                        delivery.first,
+                        record.seq_num
+                    );
+                }
             }
         }
         Ok(())

@@ -17,10 +17,10 @@ use millrace_api::json::WatchSpec;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_client::{Basin, Batch, ClaimOptions, Error, ReadOptions, SequencedRecord, StreamState};
 use millrace_metadata::command::{CreateMode, CreateStream, CreateWatch};
-use millrace_metadata::query::View;
+use millrace_metadata::query::{StreamRecord, View};
 use millrace_metadata::record::queue::RowState;
 use millrace_metadata::record::tenant::Creator;
-use millrace_metadata::record::watch::Watch;
+use millrace_metadata::record::watch::{Watch, tag_text};
 use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 use rand::rngs::SmallRng;
@@ -61,6 +61,8 @@ pub struct Queues {
     histories: [RefCell<History>; 2],
     create_at: Cell<Duration>,
     exist: Cell<bool>,
+    /// The cluster version has counted removed records since before their creation.
+    count_skips: Cell<Option<bool>>,
     /// The rows in the metadata that are not parked.
     other_rows: Cell<usize>,
     faults_are_over: Cell<bool>,
@@ -96,6 +98,8 @@ impl Queues {
             return Ok(());
         }
         self.create_at.set(now + RETRY_PAUSE);
+        let has_skips = meta.version()?.has(Feature::QueueSkips);
+        self.count_skips.set(self.count_skips.get().or(Some(has_skips)));
         let mut rng = SmallRng::seed_from_u64(self.seed);
         for name in NAMES {
             let command = CreateWatch {
@@ -154,7 +158,15 @@ impl Queues {
         let mut handled = 0;
         for (name, history) in NAMES.into_iter().zip(&self.histories) {
             let queue = basin.queue(name)?;
-            for stream in queue.list(None, "").await?.streams {
+            let page = queue.list(None, "").await?;
+            // A recovery may undo what was counted.
+            if self.count_skips.get() == Some(true) && !world.recovery.has_begun() {
+                ensure!(
+                    page.skipped > 0 || !history.borrow().has_skipped(),
+                    "{name}: removed records are not counted"
+                );
+            }
+            for stream in page.streams {
                 let (key, state) = ((stream.name.clone(), stream.tag), stream.state);
                 let records = records(basin, &stream.name).await?;
                 if stream.name == POISON {
@@ -169,14 +181,14 @@ impl Queues {
                 }
                 let history = history.borrow();
                 for record in &records {
-                    let sent = history.sent(&key, record.seq_num);
+                    let sent = history.sent(record);
                     sent.with_context(|| {
                         format!("{name}: record {} of {key:?} is not handled", record.seq_num)
                     })?;
                 }
                 // After a loss, other records may have these sequence numbers.
                 if !world.recovery.has_lost_records() {
-                    history.check_order(&key, &records).context(name)?;
+                    history.check_order(&records).context(name)?;
                 }
                 handled += records.len();
             }
@@ -202,7 +214,9 @@ impl Queues {
         for (name, history) in NAMES.into_iter().zip(&self.histories) {
             let (queue, mut due) = (basin.queue(name)?, BTreeSet::new());
             for stream in queue.list(None, "").await?.streams {
-                if stream.tail == 0 && awaits_first_append(meta, &stream.name)? {
+                let row = stream_row(meta, &stream.name)?;
+                // A stream that was created with content takes no other append until that has arrived.
+                if stream.tail == 0 && row.has_first_append() {
                     continue;
                 }
                 let key = (stream.name.clone(), stream.tag);
@@ -210,10 +224,14 @@ impl Queues {
                     .stream(&key.0)?
                     .append(Batch::new(["\"restored\""])?)
                     .await?;
-                for seq_num in records(basin, &key.0).await?.iter().map(|it| it.seq_num) {
-                    let sent = history.borrow().sent(&key, seq_num);
+                let tags = row.durable_settings().tags.inherited.clone();
+                for record in records(basin, &key.0).await? {
+                    let (seq_num, sent) = (record.seq_num, history.borrow().sent(&record));
                     // The backup may lack a trim that came while it ran.
-                    let was_skipped = history.borrow().was_skipped(&key, seq_num, ended);
+                    let was_skipped = tags.iter().any(|it| {
+                        let key = (key.0.clone(), tag_text(it.tag));
+                        history.borrow().was_skipped(&key, seq_num, ended)
+                    });
                     let is_open = key.0 != LAST && !was_skipped && sent.is_none_or(|sent| sent > ended);
                     if seq_num == new.start.seq_num || is_open {
                         due.insert((key.0.clone(), seq_num));
@@ -229,6 +247,7 @@ impl Queues {
                     "{name}: {first:?} is not delivered after the restore"
                 );
                 if let Some(job) = queue.claim(ClaimOptions::default().wait(WOKEN_WITHIN)).await? {
+                    history.borrow().check_keys(&job).context(name)?;
                     for record in &job.records {
                         due.remove(&(job.stream.clone(), record.seq_num));
                     }
@@ -259,12 +278,11 @@ fn other_rows(view: &View<'_>) -> anyhow::Result<Option<usize>> {
     Ok(Some(count))
 }
 
-/// Whether the stream was created with content. It takes no other append until that has arrived.
-fn awaits_first_append(meta: &Meta, name: &str) -> anyhow::Result<bool> {
+fn stream_row(meta: &Meta, name: &str) -> anyhow::Result<StreamRecord> {
     let state = meta.state();
     let basin = state.basin(&BasinName::new(BASIN)?)?.context("no basin")?;
     let stream = state.stream(basin.id, &StreamName::new(name)?)?;
-    Ok(stream.is_some_and(|it| it.has_first_append()))
+    stream.with_context(|| format!("the listed stream {name:?} has no row"))
 }
 
 /// The stream's records, without commands.
