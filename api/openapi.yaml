@@ -810,7 +810,7 @@ paths:
               required: [lease]
               properties:
                 lease: {type: string}
-                error: {type: string, description: The first 200 bytes are kept.}
+                error: {type: string, description: "The first 200 bytes are kept. They are neither encrypted nor erased, so do not quote a record."}
       responses:
         "204": {description: The stream is delayed or parked.}
         default: {$ref: "#/components/responses/Error"}
