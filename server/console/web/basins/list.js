@@ -2,12 +2,13 @@
 import { nullIfDenied } from "../api/errors.js";
 import { createBasin, defaultLocation, listBasins, listLocations } from "../api/resources.js";
 import { go, href } from "../app/location.js";
-import { basinEditor } from "../config/fields.js";
-import { empty, muted, page } from "../ui/blocks.js";
+import { basinEditor, parseRetention, retentionField } from "../config/fields.js";
+import { empty, muted, named, page } from "../ui/blocks.js";
 import { button, field, input, select } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { fill, h } from "../ui/dom.js";
 import { listing } from "../ui/listing.js";
+import { toast } from "../ui/toast.js";
 import { resourceColumns } from "./columns.js";
 import { firstCommands } from "./first-commands.js";
 
@@ -27,18 +28,27 @@ async function locationField(signal) {
 /** @param {AbortSignal} signal */
 function createDialog(signal) {
   const name = input({ required: true });
-  const editor = basinEditor({}, false);
+  const retention = input({ value: "forever", required: true });
+  const editor = basinEditor({}, true);
   const where = h("div", { class: "slot" });
   void locationField(signal)
     .catch(() => muted("Locations cannot be listed now, so the default location applies."))
     .then((content) => fill(where, content));
   const chosen = () => where.querySelector("select")?.value || undefined;
-  const submit = () => createBasin(name.value.trim(), editor.changes() ?? {}, chosen());
+  const submit = async () => {
+    const [basin, kept, config] = [name.value.trim(), retention.value.trim(), editor.changes()];
+    // Without a retention, the API would keep records for seven days.
+    const defaults = { ...config?.default_stream_config, retention_policy: parseRetention(kept) };
+    await createBasin(basin, { ...config, default_stream_config: defaults }, chosen());
+    toast(["Created ", named(basin), `. Its streams keep records ${kept === "forever" ? kept : `for ${kept}`}.`]);
+    return link(basin);
+  };
   formDialog(
     "New basin",
-    { action: "Create basin", submit, done: () => go(link(name.value)) },
+    { action: "Create basin", submit, done: go },
     field("Name", name, "8 to 48 lowercase letters, digits and hyphens."),
     where,
+    retentionField(retention),
     editor.content,
   );
 }

@@ -25,7 +25,7 @@ function watch(control, parse = (text) => text) {
   };
 }
 
-/** @param {object} fields */
+/** @template {object} T @param {T} fields */
 const ifAny = (fields) => (Object.values(fields).some((value) => value !== undefined) ? fields : undefined);
 
 /** @param {StreamConfig} config */
@@ -44,8 +44,20 @@ export function prefixText({ prefix }) {
   return prefix ? ["prefix ", named(prefix)] : "all streams";
 }
 
-/** @param {StreamConfig} config @returns {Editor & { setWatch: (isWatch: boolean) => void }} */
-export function streamEditor(config, isWatch = false) {
+/** @param {string} text @returns {StreamConfig["retention_policy"] | { age: bigint }} */
+export const parseRetention = (text) =>
+  text === "forever" ? { infinite: {} } : { age: parseDuration(text, "Retention") };
+
+/** @param {HTMLInputElement} control */
+export const retentionField = (control) =>
+  field("Retention", control, "Such as 12h, 30d or forever. Older records are deleted.");
+
+/**
+ * @param {StreamConfig} config
+ * @param {{ isWatch?: boolean, hasRetention?: boolean }} options
+ * @returns {Editor & { setWatch: (isWatch: boolean) => void }}
+ */
+export function streamEditor(config, { isWatch = false, hasRetention = true } = {}) {
   const minAge = config.delete_on_empty?.min_age_secs;
   const modes = {
     "client-prefer": "Client's, or else arrival",
@@ -62,9 +74,7 @@ export function streamEditor(config, isWatch = false) {
   const idle = input({ value: minAge === "0" ? "never" : minAge && duration(BigInt(minAge)), placeholder: "Default" });
   const read = {
     storage: watch(storage),
-    retention: watch(retention, (text) =>
-      text === "forever" ? { infinite: {} } : { age: parseDuration(text, "Retention") },
-    ),
+    retention: watch(retention, parseRetention),
     mode: watch(mode),
     future: watch(future, (text) => text === "true"),
     idle: watch(idle, (text) => ({ min_age_secs: text === "never" ? 0 : parseDuration(text, "Delete when empty") })),
@@ -84,7 +94,7 @@ export function streamEditor(config, isWatch = false) {
     content: h(
       "div",
       { class: "fields" },
-      field("Retention", retention, "Such as 12h, 30d or forever. Older records are deleted."),
+      hasRetention && retentionField(retention),
       fixedInWatch,
       field("Storage class", storage, "A cluster that has only one class uses it for all streams."),
     ),
@@ -98,8 +108,8 @@ export function streamEditor(config, isWatch = false) {
   };
 }
 
-/** @param {BasinConfig} config @returns {Editor} */
-export function basinEditor(config, expanded = true) {
+/** The form for a new basin has its own field for the retention. @param {BasinConfig} config */
+export function basinEditor(config, isNew = false) {
   const onAppend = checkbox("Create missing streams on append", config.create_stream_on_append);
   const onRead = checkbox("Create missing streams on read", config.create_stream_on_read);
   const cipher = select(
@@ -107,13 +117,13 @@ export function basinEditor(config, expanded = true) {
     config.stream_cipher ?? "",
   );
   const readCipher = watch(cipher);
-  const defaults = streamEditor(config.default_stream_config ?? {});
+  const defaults = streamEditor(config.default_stream_config ?? {}, { hasRetention: !isNew });
   const more = disclosure(
     "Defaults for new streams",
-    h("small", {}, "Unless set here, records are kept for 7 days."),
+    !isNew && h("small", {}, "Unless set here, records are kept for 7 days."),
     defaults.content,
   );
-  more.open = expanded;
+  more.open = !isNew;
   const toggled = (/** @type {HTMLInputElement} */ box) =>
     box.checked === box.defaultChecked ? undefined : box.checked;
   return {

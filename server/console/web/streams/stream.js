@@ -44,7 +44,7 @@ function streamSettings(ref, view) {
       return config ?? streamConfig(ref, signal);
     },
     save: (changes) => configureStream(ref, changes),
-    edit: (config) => streamEditor(config, isWatch),
+    edit: (config) => streamEditor(config, { isWatch }),
     remove: ["Delete stream", "Permanently delete this stream and all its records.", () => deleteDialog(ref)],
   });
 }

@@ -38,6 +38,22 @@ test("create, append and inspect with the keyboard alone", async ({ ui, page, cl
   expect(records).toMatchObject([{ body: "héllo", headers: [["kind", ""]] }]);
 });
 
+test("a new basin keeps its records unless a retention is chosen", async ({ ui, page, cluster, api }) => {
+  await ui.open(cluster, "");
+  for (const [fields, result, retention_policy] of [
+    [{}, "keep records forever", { infinite: {} }],
+    [{ Retention: "12h" }, "keep records for 12h", { age: 43_200 }],
+  ]) {
+    const basin = uniqueName("kept");
+    await ui.go("basins");
+    await ui.submit("New basin", { Name: basin, ...fields });
+    await expect(ui.title).toHaveText(basin);
+    await api.createStream(basin, "s");
+    expect((await api.request("GET", "/v1/streams/s", { basin })).retention_policy).toEqual(retention_policy);
+    await expect(page.getByText(result)).toBeVisible();
+  }
+});
+
 test("a watch is created, shows its prefix and offers no writes", async ({ ui, page, cluster, stream }) => {
   const list = `basins/${stream.basin}`;
   const create = async (name, prefix) => {
