@@ -11,8 +11,9 @@ import { byteSize, count, localTime } from "../text/format.js";
 import { empty } from "../ui/blocks.js";
 import { checkbox, disclosure, field, input } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
-import { h } from "../ui/dom.js";
+import { fill, h } from "../ui/dom.js";
 import { listing } from "../ui/listing.js";
+import { prefixWarning } from "../ui/prefix-warning.js";
 import { region } from "../ui/region.js";
 import { latestStreams, MAX_SORTED } from "./latest.js";
 
@@ -33,6 +34,11 @@ export function createStreamDialog(basin) {
     field("Queued prefix", queued, "Leave it empty for all streams. Only new records are delivered."),
     field("Max attempts", attempts, "A stream is parked after this many failures without progress."),
   ];
+  for (const control of [prefix, queued]) {
+    const warning = h("div", { class: "slot" });
+    control.after(warning);
+    control.addEventListener("input", () => fill(warning, prefixWarning(control.value, basin)));
+  }
   const showFields = () => {
     prefixField.hidden = !watch.box.checked;
     for (const each of queueFields) each.hidden = !queue.box.checked;
@@ -90,6 +96,7 @@ export function streamList(basin, view) {
   };
   return listing(view, {
     noun: "stream",
+    basin,
     list: (query, signal) => listStreams(basin, { ...query, summary: "true" }, signal),
     latest: { max: MAX_SORTED, list: (prefix, signal) => latestStreams(basin, prefix, signal) },
     name: (stream) => stream.name,

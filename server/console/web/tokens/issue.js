@@ -26,6 +26,12 @@ export function issuePage() {
     namesEditor("Streams", "all"),
     namesEditor("Tokens", "none"),
   ];
+  const resources = h("div", { class: "fields three" }, basins.element, streams.element, tokens.element);
+  resources.addEventListener("input", () => {
+    basins.warn();
+    streams.warn(basins.read()?.exact);
+    tokens.warn();
+  });
   const autoPrefix = checkbox("Add the stream prefix automatically, and hide it from the token's holder");
   const operations = operationsEditor();
   const submit = async () => {
@@ -52,7 +58,7 @@ export function issuePage() {
       field("Valid for", lifetime, "Such as 12h or 90d. It cannot outlast your token."),
     ),
     h("h2", { class: "divided" }, "Resources"),
-    h("div", { class: "fields three" }, basins.element, streams.element, tokens.element),
+    resources,
     autoPrefix.element,
     operations.content,
   );

@@ -2,7 +2,8 @@
 import { capitalize } from "../text/format.js";
 import { row } from "../ui/blocks.js";
 import { button, checkbox, field, input, select } from "../ui/controls.js";
-import { h } from "../ui/dom.js";
+import { fill, h } from "../ui/dom.js";
+import { prefixWarning } from "../ui/prefix-warning.js";
 
 const GROUPS = {
   stream: {
@@ -47,11 +48,14 @@ export function namesEditor(label, initial) {
   kind.addEventListener("change", update);
   update();
   const element = field(label, kind);
-  element.append(text);
+  const warning = h("div", { class: "slot" });
+  element.append(text, warning);
+  /** @param {string} [basin] */
+  const warn = (basin) => fill(warning, kind.value === "prefix" && prefixWarning(text.value, basin));
   /** @returns {NameSet} */
   const read = () =>
     ({ all: { prefix: "" }, prefix: { prefix: text.value }, exact: { exact: text.value } })[kind.value];
-  return { element, read };
+  return { element, read, warn };
 }
 
 /** @param {string} level @param {"read" | "write"} access @param {string[]} names */

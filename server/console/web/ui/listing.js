@@ -11,6 +11,7 @@ import { fill, h } from "./dom.js";
 import { inlineForm } from "./form.js";
 import { icon } from "./icons.js";
 import { failure, notice } from "./notice.js";
+import { prefixWarning } from "./prefix-warning.js";
 import { region } from "./region.js";
 
 const PAGE_SIZE = 50;
@@ -19,6 +20,7 @@ const PAGE_SIZE = 50;
  * @template T
  * @typedef {object} Listing
  * @property {string} noun
+ * @property {string} [basin] The basin of the items, if they are streams.
  * @property {(query: ListQuery, signal: AbortSignal) => Promise<Page<T>>} list
  * @property {{ max: number, list(prefix: string, signal: AbortSignal): Promise<T[] | null> }} [latest] Offers a second
  *   order. `list` returns all items, latest first, or null if there are more than `max`.
@@ -45,7 +47,7 @@ const earlierPages = () => history.state?.earlier ?? [];
  * @param {View} view
  * @param {Listing<T>} options
  */
-export function listing(view, { noun, list, latest, name, columns, none, byName, byNameInOutage }) {
+export function listing(view, { noun, basin, list, latest, name, columns, none, byName, byNameInOutage }) {
   const label = `Search ${noun}s by prefix`;
   const search = input({
     type: "search",
@@ -107,7 +109,8 @@ export function listing(view, { noun, list, latest, name, columns, none, byName,
     fill(summary, plural(items.length, noun), !pager.hidden && " on this page");
     if (items.length > 0) return [note, table(items, columns)];
     if (after()) return empty(`No more ${noun}s`, "This page is past the end of the list.");
-    return prefix ? empty(`No matching ${noun}s`, ["No name starts with ", named(prefix), "."]) : none();
+    if (!prefix) return none();
+    return [prefixWarning(prefix, basin), empty(`No matching ${noun}s`, ["No name starts with ", named(prefix), "."])];
   }
 
   const results = region(view.signal, (signal) =>

@@ -92,6 +92,30 @@ test("a watch is created, shows its prefix and offers no writes", async ({ ui, p
   await expect(ui.alert).toContainText("does not support watches and created a plain stream");
 });
 
+test("a prefix that looks like a pattern or a path gets a warning", async ({ ui, page, cluster, stream }) => {
+  const { basin } = stream;
+  const check = async (control) => {
+    await control.fill("chats/*");
+    await expect(ui.alert).toHaveText(/including the \*Did you mean chats\/\?/);
+    await control.fill(`s2://${basin}/logs/`);
+    await expect(ui.alert).toHaveText(/including the basin's nameDid you mean logs\/\?/);
+    await control.fill(`${basin}-logs/`);
+    await expect(ui.alert).toHaveCount(0);
+  };
+  await ui.open(cluster, `basins/${basin}`);
+  await check(page.getByRole("searchbox"));
+  await ui.button("New stream").click();
+  await page.getByLabel("Create a watch").check();
+  await check(ui.field("Watched prefix"));
+  await page.getByLabel("Create a queue").check();
+  await check(ui.field("Queued prefix"));
+  await ui.go("tokens/new");
+  await ui.field("Basins").selectOption("exact");
+  await ui.field("Basins: name or prefix").fill(basin);
+  await ui.field("Streams").selectOption("prefix");
+  await check(ui.field("Streams: name or prefix"));
+});
+
 test("search and paging are kept in the URL", async ({ ui, page, cluster, api, stream }) => {
   const names = numbers(100, 153).map((number) => `a+b/${number}`);
   await Promise.all(names.map((name) => api.createStream(stream.basin, name)));
