@@ -40,8 +40,15 @@ export function commandName(headers) {
   return headers.length === 1 && header?.[0] === "" ? atob(header[1]) : null;
 }
 
+/** The sequence number in a trim command, and null for any other record. @param {StreamRecord} record */
+export function trimPoint({ headers, body }) {
+  if (sizeOf(body) !== 8 || commandName(headers) !== "trim") return null;
+  return new DataView(fromBase64(body).buffer).getBigUint64(0);
+}
+
 /** Describes a command record, and returns null for any other. @param {StreamRecord} record @returns {Child} */
-export function commandPreview({ headers, body }) {
+export function commandPreview(record) {
+  const { headers, body } = record;
   const name = commandName(headers);
   if (name === "close") return [badge("close", "info"), "End of the stream"];
   if (name === "fence")
@@ -49,8 +56,8 @@ export function commandPreview({ headers, body }) {
       badge("fence", "info"),
       body ? ["Set the fencing token to ", shortText(body, 36)] : "Clear the fencing token",
     ];
-  if (name !== "trim" || sizeOf(body) !== 8) return null;
-  return [badge("trim", "warn"), `Delete the records before ${new DataView(fromBase64(body).buffer).getBigUint64(0)}`];
+  const point = trimPoint(record);
+  return point === null ? null : [badge("trim", "warn"), `Delete the records before ${point}`];
 }
 
 /** A body on one line. @param {string} body @param {string} format @returns {Child} */

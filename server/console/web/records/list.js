@@ -46,7 +46,10 @@ export class RecordList extends Scroller {
     const fit = Math.ceil(this.element.clientHeight / ROW_PX) + 10;
     const wanted = fresh.records.length > fit ? fit : this.#rows.size + fresh.records.length;
     if (fresh.overflowed) this.#buffer = fresh;
-    else this.#buffer.push(fresh.records);
+    else {
+      this.#buffer.trim(fresh.head);
+      this.#buffer.push(fresh.records);
+    }
     this.#draw(this.records.slice(-Math.min(wanted, 3 * fit)));
     this.scrollToEnd();
   }

@@ -15,7 +15,7 @@ import { button, enable, segmented } from "../ui/controls.js";
 import { copyButton } from "../ui/copy.js";
 import { fill, h } from "../ui/dom.js";
 import { failure } from "../ui/notice.js";
-import { TEXT_LIMITS } from "./buffer.js";
+import { RecordBuffer, TEXT_LIMITS } from "./buffer.js";
 import { commandName } from "./content.js";
 import { followControl, positionForm } from "./controls.js";
 import { FORMATS, formatOfContent, formatOfType } from "./format.js";
@@ -42,6 +42,9 @@ function storageText(inEffect, configured) {
   return inEffect && [capitalize(inEffect), overridden && muted(" (Standard requested)")];
 }
 
+const noRecordsHere = () =>
+  empty("No records here", "This position is past the end, or its records were trimmed or have expired.");
+
 /** A stream's records: one page of them, or the live tail. */
 export class RecordViewer {
   #ref;
@@ -61,7 +64,8 @@ export class RecordViewer {
     setQuery(this.#view, { format: "joined", field });
     void this.#load();
   });
-  #copy = copyButton("joined text", () => (this.#list instanceof JoinedText ? this.#list.text : ""));
+  #copyAll = copyButton("joined text", () => this.#text);
+  #copyPart = copyButton("this part of the joined text", () => this.#text, "Copy this part");
   /** @type {string | null | undefined} The source of the stream's answer, or null if it has none. Paging keeps it. */
   #library;
   /** Ends the current load or live tail. */
@@ -97,7 +101,6 @@ export class RecordViewer {
     this.#view = view;
     this.#onState = onState;
     this.#onQueue = onQueue;
-    this.#copy.hidden = true;
     const position = positionForm(
       view.query,
       (to) => this.#jump(to),
@@ -116,7 +119,7 @@ export class RecordViewer {
       h(
         "div",
         { class: "toolbar foot" },
-        row(this.#extent, this.#copy),
+        row(this.#extent, this.#copyAll, this.#copyPart),
         h("div", { class: "joined" }, oldest, this.#older, this.#newer, latest),
       ),
     );
@@ -163,6 +166,10 @@ export class RecordViewer {
   /** The field that is shown, unless the records are listed. */
   get #joinedField() {
     return this.#list instanceof JoinedText ? this.#list.field : undefined;
+  }
+
+  get #text() {
+    return this.#list instanceof JoinedText ? this.#list.text : "";
   }
 
   /** Returns whether the records have to be loaded again. @param {string} format */
@@ -235,7 +242,7 @@ export class RecordViewer {
               writable ? "Choose Append, or write from a terminal." : "The server writes the events of a watch.",
               writable && firstCommands({ ...this.#ref, encrypted, json: formatOfType(type) === "json" }),
             )
-          : empty("No records here", "This position is past the end, or its records were trimmed or have expired."),
+          : noRecordsHere(),
       );
       this.#list.show(records, !query.has("seq") && !query.has("time"), lead);
       this.#updatePager();
@@ -346,11 +353,11 @@ export class RecordViewer {
     try {
       await liveTail(this.#ref, cursor, this.#list.limits, signal, (fresh, { state, note, tail }) => {
         this.#live.show(state, note);
-        if (fresh.records.length === 0 && tail <= this.#tail) return;
+        if (cursor.next === this.#next && tail <= this.#tail) return;
         if (tail > this.#tail) this.#tail = tail;
         this.#next = cursor.next;
-        this.#list.extend(fresh);
-        this.#updatePager();
+        this.#preceding = cursor.last;
+        this.#extend(fresh);
         if (this.#joinedField) this.#picker.extend(fresh.records);
         if (this.#answerBegins(fresh.records)) void this.#load();
       });
@@ -364,6 +371,13 @@ export class RecordViewer {
       this.#list.complete();
       this.#fail(error);
     }
+  }
+
+  /** @param {RecordBuffer} fresh */
+  #extend(fresh) {
+    this.#list.extend(fresh);
+    if (this.#list.records.length === 0 && this.#tail > 0n) fill(this.#list.placeholder, noRecordsHere());
+    this.#updatePager();
   }
 
   /** Notices an answer in a new stream that was opened before the first word. @param {StreamRecord[]} fresh */
@@ -393,10 +407,15 @@ export class RecordViewer {
     const [first] = this.#list.records;
     const ready = this.#mode !== "loading" && this.#mode !== "failed";
     this.#list.element.ariaBusy = this.#mode === "loading" ? "true" : null;
-    this.#copy.hidden = !(first && this.#joinedField);
-    enable(this.#older, ready && first !== undefined && first.seq > 0n && !first.afterGap);
+    const hasOlder = first !== undefined && first.seq > 0n && !first.afterGap;
+    const isText = Boolean(first && this.#joinedField);
+    const isPart = isText && (hasOlder || this.#next < this.#tail);
+    this.#copyAll.hidden = !isText || isPart;
+    this.#copyPart.hidden = !isPart;
+    enable(this.#older, ready && hasOlder);
     enable(this.#newer, this.#mode === "paused" || (this.#mode === "page" && this.#next < this.#tail));
-    fill(this.#extent, first && `Records ${first.seq} to ${this.#list.records.at(-1)?.seq}`);
+    const last = this.#list.records.at(-1);
+    fill(this.#extent, first && `Records ${first.seq} to ${last?.seq}`, isPart && ". Other pages have more text.");
     if (ready) fill(this.#tailText, String(this.#tail));
   }
 }

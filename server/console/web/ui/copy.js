@@ -16,14 +16,14 @@ async function copy(text) {
 }
 
 /** @param {string} what @param {string | (() => string)} text */
-export function copyButton(what, text) {
-  const caption = h("span", { "aria-live": "polite" }, "Copy");
+export function copyButton(what, text, verb = "Copy") {
+  const caption = h("span", { "aria-live": "polite" }, verb);
   const action = async () => {
     caption.textContent = await copy(typeof text === "string" ? text : text()).then(
       () => "Copied",
       () => "Copy failed",
     );
-    setTimeout(() => caption.replaceChildren("Copy"), 2000);
+    setTimeout(() => caption.replaceChildren(verb), 2000);
   };
   const element = button("", action, { kind: "quiet small", icon: "copy", label: `Copy: ${what}` });
   element.append(caption);

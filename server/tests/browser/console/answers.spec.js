@@ -81,7 +81,12 @@ const json = (event) => JSON.stringify(event);
 const sse = (event) => `data: ${json(event)}\n\n`;
 const records = (bodies, first = 0) =>
   bodies.map((body, index) => ({ seq: BigInt(first + index), headers: [], body: base64(body) }));
-const join = (field, bodies) => records(bodies).map(fieldDecoder(field)).join("");
+const messages = (field, bodies) => {
+  const pieces = records(bodies).flatMap(fieldDecoder(field));
+  const texts = Map.groupBy(pieces, ({ message }) => message).values();
+  return Array.from(texts, (each) => each.map(({ text }) => text).join("")).filter(Boolean);
+};
+const join = (field, bodies) => messages(field, bodies).join("|");
 const cut = (text, size, bytes = Buffer.from(text)) =>
   Array.from({ length: Math.ceil(bytes.length / size) }, (_, index) =>
     bytes.subarray(index * size, (index + 1) * size),
@@ -91,19 +96,32 @@ test("each library's answer is recognized, as JSON and as server-sent events", (
   for (const [library, ...events] of MESSAGES) {
     for (const bodies of [events.map(json), [...events.map(sse), "data: [DONE]\n\n"]]) {
       expect(detectAnswer(records(bodies)), bodies[0]).toBe(library);
-      expect(join(ANSWER, [...bodies, ...bodies]), bodies[0]).toBe(`${TEXT}\n\n${TEXT}\n\n`);
+      expect(join(ANSWER, [...bodies, ...bodies]), bodies[0]).toBe(`${TEXT}|${TEXT}`);
     }
   }
   const plain = WORDS.map((delta) => json({ delta }));
   expect([detectAnswer(records(plain)), join(ANSWER, plain)]).toEqual(["plain deltas", TEXT]);
 });
 
+test("messages with different IDs stay apart in each library", () => {
+  for (const delta of [
+    (id, delta) => ({ type: "text-delta", id, delta }),
+    (messageId, delta) => ({ type: "TEXT_MESSAGE_CHUNK", messageId, delta }),
+    (id, content) => ({ id, choices: [{ delta: { content } }] }),
+    (item_id, delta) => ({ type: "response.output_text.delta", item_id, delta }),
+    (id, content) => ({ ...chunk(content), id }),
+  ]) {
+    const events = [delta("a", "1"), delta("b", "x"), delta("a", "2"), delta("b", "y"), delta(undefined, "z")];
+    expect(messages(ANSWER, events.map(json)), json(events[0])).toEqual(["12", "xyz"]);
+  }
+});
+
 test("lines and events give the same text wherever records cut them", () => {
   const events = MESSAGES[2].slice(1);
   const named = events.map((event) => `: ping\r\nevent: delta\r\ndata:${json(event)}\r\n\r\n`).join("");
   for (let size = 1; size <= named.length; size++) {
-    expect(join(ANSWER, cut(named, size)).trim(), `size ${size}`).toBe(TEXT);
-    expect(join(ANSWER, cut(`${events.map(json).join("\n")}\n`, size)).trim(), `size ${size}`).toBe(TEXT);
+    expect(join(ANSWER, cut(named, size)), `size ${size}`).toBe(TEXT);
+    expect(join(ANSWER, cut(`${events.map(json).join("\n")}\n`, size)), `size ${size}`).toBe(TEXT);
   }
   expect(detectAnswer(records(cut(named.slice(40), 7), 5))).toBe("OpenAI");
 });
@@ -182,6 +200,23 @@ test("an answer is shown, searched and copied as text, and the field can be chan
   await field.selectOption("none");
   await expect(page.locator(".passage")).toContainText('data: {"type":"reasoning-delta"');
   await search("text-delta", "Found 4 matches");
+});
+
+test("interleaved answers are shown and searched one by one", async ({ ui, page, cluster, stream }) => {
+  const delta = (id, delta) => sse({ type: "text-delta", id, delta });
+  await stream.append([
+    delta("a", "one "),
+    delta("a", "two ") + delta("b", "two "),
+    delta("a", "up"),
+    delta("b", "down"),
+  ]);
+  await ui.open(cluster, stream.route);
+  await shown(page).toEqual(["one two up\n\ntwo down"]);
+  await ui.button("Search").click();
+  await ui.field("Text to find").fill("wo down");
+  await page.keyboard.press("Enter");
+  await ui.dialog.locator("mark").click();
+  await expect(page.locator(".passage mark")).toHaveText("wo down");
 });
 
 test("a stream that is followed before its first word turns to the answer", async ({ ui, page, cluster, api }) => {

@@ -1,4 +1,4 @@
-import { BASE64, expect, hold, numbers, setHidden, streamRoute, test, trimRecord } from "./support.js";
+import { BASE64, base64, expect, hold, numbers, setHidden, streamRoute, test, trimRecord } from "./support.js";
 
 test("killing the node that serves a live tail causes no gap and no duplicate", async ({
   ui,
@@ -21,14 +21,9 @@ test("killing the node that serves a live tail causes no gap and no duplicate", 
   await expect(page.locator(".gap")).toHaveCount(0);
 });
 
-test("a pause ends the session, and resuming marks what was trimmed meanwhile", async ({
-  ui,
-  page,
-  cluster,
-  stream,
-}) => {
+test("a pause ends the session, and the live tail drops what was trimmed", async ({ ui, page, cluster, stream }) => {
   await stream.append(numbers(0, 2));
-  await ui.open(cluster, `${stream.route}?follow=1`);
+  await ui.open(cluster, `${stream.route}?follow=1`, (await stream.token(["read"])).token);
   await expect(ui.live).toHaveText("Live");
   await ui.rows.first().click();
   await expect(ui.live).toHaveText("Paused");
@@ -37,8 +32,16 @@ test("a pause ends the session, and resuming marks what was trimmed meanwhile", 
   await stream.append(numbers(2, 7));
   await stream.append([trimRecord(5)], BASE64);
   await ui.button("Resume").click();
-  await expect(ui.seqs).toHaveText(["0", "1", "5", "6", "7"]);
+  await expect(ui.seqs).toHaveText(["5", "6", "7"]);
   await expect(page.locator(".gap")).toHaveText("Records before 5 were trimmed or have expired");
+  await stream.append([trimRecord(6)], BASE64);
+  await expect(ui.seqs).toHaveText(["6", "7", "8"]);
+  await page.getByRole("radio", { name: "Joined" }).check();
+  await expect(page.locator(".passage")).toHaveText("6");
+  await expect(ui.live).toHaveText("Live");
+  await stream.append([{ body: base64("new") }, trimRecord(7)], BASE64);
+  await expect(page.locator(".passage")).toHaveText("new");
+  await expect(page.locator(".gap")).toHaveText("Records before 7 were trimmed or have expired");
 });
 
 const actions = (page) => page.locator(".page-head").getByRole("button");

@@ -175,6 +175,13 @@ test("the buffer keeps the newest records within both bounds", () => {
   expect(kept({ headers: [["", "x".repeat(9 << 20)]] })).toEqual([1499, 1]);
 });
 
+test("a trim drops no record that is appended after it", () => {
+  const buffer = new RecordBuffer();
+  const trim = { headers: [["", toBase64("trim")]], body: toBase64(Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 99)) };
+  buffer.push([{}, trim, {}].map((content, seq) => ({ seq: BigInt(seq), headers: [], body: "", ...content })));
+  expect(buffer.records).toMatchObject([{ seq: 2n, afterGap: true }]);
+});
+
 test("a lost node comes first, and explains only the replica store on its own disk", () => {
   const conditions = [
     ["channel_unserved", null, ""],

@@ -1,8 +1,11 @@
 // Recognizes a model's answer in the events of common libraries. Reasoning and tool calls often use the same field as
 // the answer, so each library's event types decide what belongs to it.
 
-/** @typedef {{ text?: unknown, boundary?: unknown }} Match `boundary` is truthy if a message ends after `text`. */
-/** @typedef {{ library: string, text: string, boundary: boolean }} Delta */
+/**
+ * `boundary` is truthy if a message ends after `text`. `id` names the message, if the event does.
+ * @typedef {{ text?: unknown, boundary?: unknown, id?: unknown }} Match
+ */
+/** @typedef {{ library: string, text: string, boundary: boolean, id: string }} Delta */
 
 /** @param {unknown} value @param {(string | number)[]} path @returns {unknown} */
 const at = (value, ...path) =>
@@ -19,16 +22,19 @@ const LIBRARIES = {
   "AI SDK": (event) => ({
     text: hasType(event, "text-delta") && (at(event, "delta") ?? at(event, "text")),
     boundary: hasType(event, "text-start", "text-end"),
+    id: at(event, "id"),
   }),
   "AG-UI": (event) => ({
     text: hasType(event, "TEXT_MESSAGE_CONTENT", "TEXT_MESSAGE_CHUNK") && at(event, "delta"),
     boundary: hasType(event, "TEXT_MESSAGE_START", "TEXT_MESSAGE_END", "RUN_FINISHED"),
+    id: at(event, "messageId"),
   }),
   OpenAI(event) {
     const choice = items(at(event, "choices")).find((each) => !at(each, "index"));
     return {
       text: hasType(event, "response.output_text.delta") ? at(event, "delta") : at(choice, "delta", "content"),
       boundary: hasType(event, "response.output_text.done") || at(choice, "finish_reason"),
+      id: at(event, "item_id") ?? at(event, "id"),
     };
   },
   // Citations split a sentence into several text blocks, so the end of a block is no boundary.
@@ -44,6 +50,7 @@ const LIBRARIES = {
     return {
       text: Array.isArray(content) ? blocks.filter((block) => typeof block === "string").join("") : content,
       boundary: at(chunk, "chunk_position") === "last",
+      id: at(chunk, "id"),
     };
   },
   // The first words of a part come with its start.
@@ -68,7 +75,8 @@ export function deltasOf(event, depth = 0) {
   for (const [library, match] of Object.entries(LIBRARIES)) {
     const found = match(event);
     const text = typeof found.text === "string" ? found.text : "";
-    if (text || found.boundary) return [{ library, text, boundary: Boolean(found.boundary) }];
+    const id = typeof found.id === "string" ? found.id : "";
+    if (text || found.boundary) return [{ library, text, boundary: Boolean(found.boundary), id }];
   }
   // LangGraph's other events repeat the model's chunks.
   const inner = at(event, "event") === "on_chat_model_stream" ? at(event, "data", "chunk") : at(event, "data");

@@ -1,13 +1,19 @@
 // Chooses what to join of each record. A field is WHOLE, ANSWER, or a path as `stringsOf` spells it.
 /** @import { StreamRecord } from "../../api/types.js" */
+/** @import { Delta } from "./answer.js" */
 import { deltasOf } from "./answer.js";
 import { recordDecoder } from "./decode.js";
 import { OTHER_TEXT, stringsOf, valueParser } from "./values.js";
 
 export const WHOLE = "none";
 export const ANSWER = "answer";
-/** Follows each message of an answer. */
-export const SEPARATOR = "\n\n";
+/** Beyond this, the message that has been silent longest is taken to have ended. */
+const MAX_OPEN_MESSAGES = 1000;
+
+/**
+ * A part of a record's text. The messages of an answer can be interleaved, and any other field is a single message.
+ * @typedef {{ message: number, text: string, ends: boolean }} Piece
+ */
 
 /** Returns a function that turns consecutive records into their JSON values. */
 function valueDecoder() {
@@ -15,24 +21,39 @@ function valueDecoder() {
   return (/** @type {StreamRecord} */ record) => parse(decode(record), record.afterGap);
 }
 
-/** Returns a function that turns consecutive records into text. @param {string} field @returns {(record: StreamRecord) => string} */
-export function fieldDecoder(field) {
-  if (field === WHOLE) return recordDecoder();
-  const decode = valueDecoder();
-  if (field !== ANSWER) return (record) => Array.from(stringsIn(decode(record), field), ([, text]) => text).join("");
-  let inMessage = false;
-  return (record) => {
-    const deltas = decode(record).flatMap((value) => deltasOf(value));
-    // A search and a page start at different records, but must agree on the offsets in any record that has text.
-    if (deltas.some(({ text }) => text)) inMessage = true;
-    let joined = "";
-    for (const { text, boundary } of deltas) {
-      inMessage ||= text !== "";
-      joined += boundary && inMessage ? text + SEPARATOR : text;
-      inMessage &&= !boundary;
+/** Returns a function that assigns consecutive deltas to messages. One without an ID continues the latest message. */
+function messageSorter() {
+  /** @type {Map<string, number>} The open messages by ID, the latest last. */
+  const open = new Map();
+  let [latest, count] = ["", 0];
+  return (/** @type {Delta} */ { id, text, boundary }) => {
+    if (id) latest = id;
+    const message = open.get(latest) ?? count++;
+    open.delete(latest);
+    if (!boundary) open.set(latest, message);
+    const pieces = [{ message, text, ends: boundary }];
+    const [oldest] = open;
+    if (oldest && open.size > MAX_OPEN_MESSAGES) {
+      open.delete(oldest[0]);
+      pieces.push({ message: oldest[1], text: "", ends: true });
     }
-    return joined;
+    return pieces;
   };
+}
+
+/** Returns a function that turns consecutive records into text. @param {string} field @returns {(record: StreamRecord) => Piece[]} */
+export function fieldDecoder(field) {
+  const single = (/** @type {string} */ text) => [{ message: 0, text, ends: false }];
+  if (field === WHOLE) {
+    const decode = recordDecoder();
+    return (record) => single(decode(record));
+  }
+  const decode = valueDecoder();
+  if (field !== ANSWER) {
+    return (record) => single(Array.from(stringsIn(decode(record), field), ([, text]) => text).join(""));
+  }
+  const sort = messageSorter();
+  return (record) => decode(record).flatMap((value) => deltasOf(value).flatMap(sort));
 }
 
 /** @param {unknown[]} values @param {string} [only] */

@@ -1,18 +1,22 @@
 /** @import { StreamRecord } from "../../api/types.js" */
 /** @import { Hit } from "../match.js" */
+/** @import { Piece } from "./field.js" */
 import { fill, h } from "../../ui/dom.js";
 import { FIELD_LIMITS, RecordBuffer, TEXT_LIMITS } from "../buffer.js";
 import { gapNote } from "../row.js";
 import { Scroller } from "../scroller.js";
-import { ANSWER, fieldDecoder, SEPARATOR, WHOLE } from "./field.js";
+import { fieldDecoder, WHOLE } from "./field.js";
 import { isLong, passage } from "./passage.js";
+
+/** Stands between the messages of an answer. */
+const SEPARATOR = "\n\n";
 
 /** The bodies of consecutive records, or one field of them, as one text. It takes the place of a `RecordList`. */
 export class JoinedText extends Scroller {
   #buffer = new RecordBuffer();
   #decode;
-  /** @type {WeakMap<StreamRecord, string>} */
-  #texts = new WeakMap();
+  /** @type {WeakMap<StreamRecord, Piece[]>} */
+  #pieces = new WeakMap();
   #content;
   #shortened = false;
 
@@ -31,9 +35,9 @@ export class JoinedText extends Scroller {
     return this.#buffer.records;
   }
 
-  /** The page's text, without escapes. A gap becomes a line break. */
+  /** The page's text, without escapes. */
   get text() {
-    return Array.from(this.#runs(undefined), ({ text }) => text).join("\n");
+    return this.#join(undefined).text;
   }
 
   /** Replaces all records. @param {StreamRecord[]} records @param {boolean} atEnd @param {StreamRecord[]} lead */
@@ -51,8 +55,12 @@ export class JoinedText extends Scroller {
   extend(fresh) {
     if (fresh.overflowed) this.#replace(fresh);
     else {
+      this.#buffer.trim(fresh.head);
       this.#buffer.push(fresh.records);
-      this.#read(fresh.records);
+      const [first] = this.records;
+      // After a trim, the removed records must not contribute the start of a character or a line.
+      if (first?.afterGap && !this.#pieces.has(first)) this.#replace(this.#buffer);
+      else this.#read(fresh.records);
     }
     this.#draw({ live: true });
     this.scrollToEnd();
@@ -65,10 +73,10 @@ export class JoinedText extends Scroller {
 
   /** Highlights a match and scrolls to it. Returns whether all of it is on this page. @param {Hit} hit */
   mark(hit) {
-    const runs = this.#draw({ hit });
+    const isWhole = this.#draw({ hit });
     this.element.focus();
     this.#content.querySelector("mark")?.scrollIntoView({ block: "center" });
-    return runs.some(({ text, mark }) => mark && mark[1] <= text.length);
+    return isWhole;
   }
 
   /** @param {RecordBuffer} buffer */
@@ -80,48 +88,56 @@ export class JoinedText extends Scroller {
 
   /** @param {StreamRecord[]} records */
   #read(records) {
-    for (const record of records) this.#texts.set(record, this.#decode(record));
+    for (const record of records) this.#pieces.set(record, this.#decode(record));
   }
 
-  /** The runs of text between gaps, and the match in them. @param {Hit | undefined} hit */
-  #runs(hit) {
-    /** @type {{ first: StreamRecord, text: string, mark?: [number, number] }[]} */
-    const runs = [];
+  /** The text of each message in the order of their first words, and the match in it. @param {Hit | undefined} hit */
+  #join(hit) {
+    /** @type {Map<number, string>} */
+    const messages = new Map();
+    /** @type {{ message: number, at: number } | undefined} */
+    let start;
     for (const record of this.records) {
-      let run = runs.at(-1);
-      if (!run || record.afterGap) {
-        run = { first: record, text: "" };
-        runs.push(run);
+      let offset = hit?.range && hit.seq === record.seq ? hit.range.offset : -1;
+      for (const { message, text } of this.#pieces.get(record) ?? []) {
+        const before = messages.get(message) ?? "";
+        if (offset >= 0 && offset < text.length) start = { message, at: before.length + offset };
+        offset -= text.length;
+        if (text) messages.set(message, before + text);
       }
-      if (hit?.range && hit.seq === record.seq) {
-        const from = run.text.length + hit.range.offset;
-        run.mark = [from, from + hit.range.length];
+    }
+    let text = "";
+    /** @type {[from: number, to: number] | undefined} */
+    let mark;
+    let isWhole = false;
+    for (const [message, part] of messages) {
+      if (text) text += SEPARATOR;
+      if (hit?.range && start?.message === message) {
+        const end = start.at + hit.range.length;
+        mark = [text.length + start.at, text.length + Math.min(end, part.length)];
+        isWhole = end <= part.length;
       }
-      run.text += this.#texts.get(record);
+      text += part;
     }
-    for (const run of this.field === ANSWER ? runs : []) {
-      if (run.text.endsWith(SEPARATOR)) run.text = run.text.slice(0, -SEPARATOR.length);
-      if (!run.text.startsWith(SEPARATOR)) continue;
-      run.text = run.text.slice(SEPARATOR.length);
-      run.mark &&= [run.mark[0] - SEPARATOR.length, run.mark[1] - SEPARATOR.length];
-    }
-    return runs;
+    return { text, mark, isWhole };
   }
 
   /**
-   * Draws everything anew, since a record can change how the one before it ends, as in a joined emoji.
+   * Draws everything anew, since a record can change how the one before it ends, as in a joined emoji. Returns whether
+   * all of the match is drawn.
    * @param {{ live?: boolean, hit?: Hit }} options
    */
   #draw({ live = false, hit } = {}) {
-    const runs = this.#runs(hit);
+    const { text, mark, isWhole } = this.#join(hit);
+    const [first] = this.records;
     const none = `These records have no text${this.field === WHOLE ? "" : " in this field"}.`;
-    const content = runs.map(({ first, text, mark }) => [
+    const content = first && [
       first.afterGap && gapNote(first.seq),
       text ? passage(text, live, mark) : h("p", { class: "padded muted" }, none),
-    ]);
+    ];
     fill(this.#content, content);
-    this.placeholder.hidden = runs.length > 0;
-    this.#shortened = live && runs.some(({ text }) => isLong(text));
-    return runs;
+    this.placeholder.hidden = first !== undefined;
+    this.#shortened = live && isLong(text);
+    return isWhole;
   }
 }
