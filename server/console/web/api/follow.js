@@ -1,8 +1,8 @@
 /** @import { Batch, StreamRecord, StreamRef } from "./types.js" */
+import { describeStream } from "./describe.js";
 import { ApiError, errorFrom, hasCode } from "./errors.js";
 import { segment, send } from "./http.js";
 import { parseBatch, recordBefore, recordHeaders } from "./records.js";
-import { describeStream } from "./resources.js";
 import { refused, token } from "./session.js";
 import { backOff } from "./sleep.js";
 import { EventParser } from "./sse.js";

@@ -1,7 +1,13 @@
 /** @import { QueuedStream, QueuePage, StreamRef } from "./types.js" */
+import { ApiError, hasCode } from "./errors.js";
 import { streamRequest } from "./resources.js";
+import { backOff } from "./sleep.js";
 
+/** @typedef {"retry" | "skip one" | "skip all"} Seek */
+
+export const SEEK_NEEDS = "read, reconfigure-stream";
 const SEEK_STREAMS_MAX = 256;
+const RATE_RETRIES = 5;
 
 /**
  * The next page that has streams, or the last one. A page of one state can be empty although more follow.
@@ -20,25 +26,49 @@ export async function listQueued(ref, { state, start_after, limit }, signal) {
 }
 
 /**
- * Retries the streams, or skips the records that they had when they were listed. Returns how many have changed.
+ * Returns how many streams the server has changed.
  * @param {StreamRef} ref
- * @param {QueuedStream[]} streams
- * @param {boolean} skip
+ * @param {{ streams: { stream: string, next?: bigint }[], expected?: { tag: string, next: bigint } }} body
  */
-export async function seek(ref, streams, skip) {
-  const body = { streams: streams.map(({ stream, tail }) => ({ stream, next: skip ? BigInt(tail) : undefined })) };
+async function seek(ref, body) {
   /** @type {{ refused: unknown[] }} */
-  const { refused } = await streamRequest(ref, "/seek", { method: "POST", body, needs: "read, reconfigure-stream" });
-  return streams.length - refused.length;
+  const { refused } = await streamRequest(ref, "/seek", { method: "POST", body, needs: SEEK_NEEDS });
+  return body.streams.length - refused.length;
 }
 
-/** Like `seek`, for all parked streams. @param {StreamRef} ref @param {boolean} skip */
-export async function seekParked(ref, skip) {
+/** Changes nothing if the stream was replaced or its position has moved. @param {StreamRef} ref @param {QueuedStream} row @param {Seek} how */
+async function skip(ref, row, how) {
+  const [next, tail] = [BigInt(row.next), BigInt(row.tail)];
+  const target = { stream: row.stream, next: how === "skip one" && next < tail ? next + 1n : tail };
+  for (let failures = 0; ; failures++) {
+    try {
+      return await seek(ref, { streams: [target], expected: { tag: row.tag, next } });
+    } catch (error) {
+      if (hasCode(error, "position_changed")) return 0;
+      // Each stream takes a request, so skipping many can exceed a rate limit.
+      if (!(error instanceof ApiError && error.code === "rate_limited") || failures === RATE_RETRIES) throw error;
+      await backOff(failures, error, new AbortController().signal);
+    }
+  }
+}
+
+/** Retries the streams, or skips records that they had when listed. @param {StreamRef} ref @param {QueuedStream[]} rows @param {Seek} how */
+export async function seekRows(ref, rows, how) {
   let changed = 0;
+  if (how === "retry") changed = await seek(ref, { streams: rows.map(({ stream }) => ({ stream })) });
+  else for (const row of rows) changed += await skip(ref, row, how);
+  return { changed, unchanged: rows.length - changed };
+}
+
+/** Like `seekRows`, for all parked streams. @param {StreamRef} ref @param {Seek} how */
+export async function seekParked(ref, how) {
+  const total = { changed: 0, unchanged: 0 };
   for (let /** @type {string | null} */ after = ""; after !== null; ) {
     const page = await listQueued(ref, { state: "parked", start_after: after, limit: SEEK_STREAMS_MAX });
-    changed += await seek(ref, page.streams, skip);
+    const { changed, unchanged } = await seekRows(ref, page.streams, how);
+    total.changed += changed;
+    total.unchanged += unchanged;
     after = page.next_start_after;
   }
-  return changed;
+  return total;
 }

@@ -99,26 +99,6 @@ export const createReadLink = (ref, seconds) =>
     needs: "read",
   });
 
-/**
- * What the token may know of a stream. Fails if the stream is known to be missing: call it before a read, which could
- * create the stream.
- * @param {StreamRef} ref
- * @param {AbortSignal} signal
- * @param {Pick<ListQuery, "summary">} [extra]
- */
-export async function describeStream(ref, signal, extra) {
-  const [page, config] = await Promise.all([
-    listStreams(ref.basin, { prefix: ref.stream, limit: 1, ...extra }, signal).catch(nullIfDenied),
-    streamConfig(ref, signal).catch(nullIfDenied),
-  ]);
-  const info = page?.items.find((item) => item.name === ref.stream);
-  if (info?.deleted_at) throw new ApiError("stream_deletion_pending", "The stream is being deleted.");
-  if (page && !info && !config) {
-    throw new ApiError("stream_not_found", "The stream does not exist, or is outside this token's scope.");
-  }
-  return { info, config };
-}
-
 /** @type {(query: ListQuery, signal: AbortSignal) => Promise<Page<TokenInfo>>} */
 export const listTokens = (query, signal) => list("access-tokens", { query, signal });
 

@@ -1,8 +1,9 @@
 /** @import { StreamRecord, StreamRef } from "./types.js" */
+
+import { describeStream } from "./describe.js";
 import { ApiError } from "./errors.js";
 import { checkSameStream, recreated } from "./follow.js";
 import { read, tailOf } from "./records.js";
-import { describeStream } from "./resources.js";
 import { backOff } from "./sleep.js";
 
 /** One pass from a stream's first record to where its tail was at the start. It holds one batch at a time. */

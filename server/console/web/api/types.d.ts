@@ -25,6 +25,7 @@ export interface Resource {
 
 export interface QueuedStream {
   stream: string;
+  tag: string;
   next: U64;
   tail: U64;
   state: string;
@@ -34,6 +35,8 @@ export interface QueuedStream {
 
 export interface QueuePage {
   counts: { ready: number; leased: number; delayed: number; parked: number };
+  /** Records that were removed before a worker had handled them. */
+  skipped?: number;
   streams: QueuedStream[];
   next_start_after: string | null;
 }

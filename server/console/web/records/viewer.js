@@ -1,11 +1,13 @@
-/** @import { Resource, StreamRecord, StreamRef } from "../api/types.js" */
+/** @import { StreamRecord, StreamRef } from "../api/types.js" */
 /** @import { QueryChanges, View } from "../app/location.js" */
 /** @import { Hit } from "./match.js" */
 
+import { describeStream, findStream, UNUSABLE } from "../api/describe.js";
 import { ApiError, hasCode } from "../api/errors.js";
-import { peek, recordBefore } from "../api/records.js";
-import { describeStream } from "../api/resources.js";
+import { checkSameStream, recreated } from "../api/follow.js";
+import { peek, recordBefore, tailOf } from "../api/records.js";
 import { keyOf, setKey } from "../api/session.js";
+import { poll } from "../api/sleep.js";
 import { setQuery } from "../app/location.js";
 import { firstCommands } from "../basins/first-commands.js";
 import { expiryText, prefixText, retentionText } from "../config/fields.js";
@@ -28,9 +30,13 @@ import { liveTail } from "./live.js";
 import { readLead, readPage } from "./paging.js";
 import { RecordSearch } from "./search.js";
 
-/** @typedef {"open" | "closed" | "watch"} StreamState */
-/** @typedef {(queue: NonNullable<Resource["queue"]>) => void} OnQueue A queue has no records, so the viewer ends. */
+/**
+ * An unusable stream is missing, replaced, being imported or a queue. A locked one is encrypted, and its key is not known.
+ * @typedef {{ phase: "open" | "closed" | "watch" | "unusable", locked: boolean }} StreamState
+ */
+/** @typedef {(isListed: boolean) => void} OnQueue A queue has no records, so the viewer ends. */
 
+const POLL_MS = 5000;
 /** Records shown before a match in joined text. Fewer than a page of rows, so that the other formats show it too. */
 const BEFORE_MATCH = 50n;
 const LATEST = { seq: null, time: null, before: null, follow: null };
@@ -51,6 +57,8 @@ export class RecordViewer {
   #view;
   #onState;
   #onQueue;
+  /** @type {StreamState} */
+  #state = { phase: "unusable", locked: false };
   /** @type {RecordList | JoinedText} */
   #list = new RecordList("text", () => this.#pause());
   #formats = segmented("Format", FORMATS, "", (format) => {
@@ -124,6 +132,55 @@ export class RecordViewer {
       ),
     );
     void this.#load();
+    void poll(POLL_MS, view.signal, () => this.#refresh());
+  }
+
+  /** @param {StreamState["phase"]} phase */
+  setPhase(phase, locked = this.#state.locked) {
+    this.#state = { phase, locked };
+    this.#onState(this.#state);
+  }
+
+  /** Fails if the stream on the page was deleted, or another one has taken its name. */
+  async checkCurrent() {
+    // The creation time suffices, and costs no read.
+    const last = this.#createdAt ? undefined : this.#list.records.at(-1);
+    const cursor = { next: last ? last.seq + 1n : 0n, last, createdAt: this.#createdAt };
+    // A confirmed action goes ahead even if the user leaves the page.
+    const { signal } = new AbortController();
+    await checkSameStream(this.#ref, cursor, signal);
+    if (last && (await tailOf(this.#ref, signal)) < cursor.next) throw recreated();
+  }
+
+  /** Notices what others have done to the stream, if the token can list it. */
+  async #refresh() {
+    const task = this.#task;
+    if (!this.#createdAt || this.#mode === "loading" || this.#state.phase === "unusable") return;
+    try {
+      const info = await findStream(this.#ref, this.#view.signal, { summary: "true" });
+      if (task !== this.#task || !info) return;
+      if (info.created_at !== this.#createdAt) throw recreated();
+      if (!info.summary) return;
+      const tail = BigInt(info.summary.tail.seq_num);
+      if (tail > this.#tail) this.#tail = tail;
+      if (info.summary.closed) this.setPhase("closed");
+      if (this.#mode === "following") this.#dropBefore(tail - BigInt(info.summary.records));
+      this.#updatePager();
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      // A live tail reports an unusable stream itself. After any other failure, the next poll tries again.
+      if (task !== this.#task || this.#mode === "following" || !hasCode(error, ...UNUSABLE)) return;
+      this.setPhase("unusable");
+      this.#report(error);
+    }
+  }
+
+  /** Records that expire leave no trace in a live tail. @param {bigint} head */
+  #dropBefore(head) {
+    if (head <= (this.#list.records[0]?.seq ?? head)) return;
+    const trimmed = new RecordBuffer();
+    trimmed.trim(head);
+    this.#extend(trimmed);
   }
 
   /** Brings a record that the user has appended into view, unless the live tail will. */
@@ -226,9 +283,15 @@ export class RecordViewer {
     this.#live.show("");
     this.#updatePager();
     try {
-      const { encrypted, closed, type, writable, queue } = await this.#describe(signal);
-      if (queue) return this.#onQueue(queue);
-      if (encrypted && !keyOf(this.#ref)) return this.#lock();
+      const { encrypted, closed, type, kind } = await this.#describe(signal);
+      if (kind === "queue") {
+        this.setPhase("unusable");
+        return this.#onQueue(this.#createdAt !== undefined);
+      }
+      const writable = kind === "stream";
+      const locked = encrypted && !keyOf(this.#ref);
+      this.setPhase(writable ? (closed ? "closed" : "open") : "watch", locked);
+      if (locked) return this.#lock();
       const { records, next, tail, lead } = await this.#readPage(type, signal);
       const follow = query.get("follow") === "1";
       if (follow && records.length === 0) this.#preceding = await recordBefore(this.#ref, next, signal);
@@ -258,7 +321,7 @@ export class RecordViewer {
 
   /** Shows what is known of the stream. @param {AbortSignal} signal */
   async #describe(signal) {
-    const { info, config } = await describeStream(this.#ref, signal, { summary: "true" });
+    const { info, config, kind } = await describeStream(this.#ref, signal, { summary: "true" });
     const peeked = info?.summary ? undefined : await peek(this.#ref, signal);
     const [type, closed] = [info ? info.content_type : peeked?.type, info?.summary?.closed ?? peeked?.closed];
     signal.throwIfAborted();
@@ -267,9 +330,6 @@ export class RecordViewer {
       this.#library = undefined;
     }
     this.#createdAt = info?.created_at;
-    const writable = !info?.watch;
-    if (writable) this.#onState(closed ? "closed" : "open");
-    else this.#onState("watch");
     fill(
       this.summary,
       facts({
@@ -287,7 +347,7 @@ export class RecordViewer {
     if (info && !info.cipher) setKey(this.#ref, null);
     const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
     this.#offerKey(encrypted);
-    return { encrypted, closed, type, writable, queue: info?.queue };
+    return { encrypted, closed, type, kind };
   }
 
   /** @param {boolean} offer */
@@ -309,6 +369,7 @@ export class RecordViewer {
 
   #lock() {
     this.#mode = "failed";
+    this.setPhase(this.#state.phase, true);
     this.#offerKey(true);
     fill(this.#list.placeholder, empty("This stream is encrypted", "Enter its key to read and append records."));
     this.#list.show([], false);
@@ -320,7 +381,12 @@ export class RecordViewer {
     // A token that cannot list learns of the encryption only from this error.
     if (error instanceof ApiError && error.needsKey) return this.#lock();
     // Appends would accept the wrong key, so it must not stay in use.
-    if (hasCode(error, "decryption_failed")) setKey(this.#ref, null);
+    if (hasCode(error, "decryption_failed")) {
+      setKey(this.#ref, null);
+      this.setPhase(this.#state.phase, true);
+    }
+    // An import refuses everything with `hot_server`.
+    if (hasCode(error, "hot_server", ...UNUSABLE)) this.setPhase("unusable");
     // A token that can only append may need a key too.
     if (hasCode(error, "decryption_failed") || (hasCode(error, "permission_denied") && !this.#createdAt))
       this.#offerKey(true);
@@ -389,7 +455,7 @@ export class RecordViewer {
   }
 
   #showClosed() {
-    this.#onState("closed");
+    this.setPhase("closed");
     this.#live.show("Closed", "This stream has ended.");
   }
 

@@ -1,4 +1,5 @@
 /** @import { AppendInput, StreamRef } from "../api/types.js" */
+/** @import { WriteHooks } from "./commands.js" */
 import { ApiError } from "../api/errors.js";
 import { append, read, tailOf } from "../api/records.js";
 import { keyOf } from "../api/session.js";
@@ -128,8 +129,8 @@ async function appendWatched(ref, batch) {
 /** @type {ReturnType<typeof newDraft> | null} Outlives the dialog, so that a look at the stream or a sign-in loses nothing. */
 let unsent = null;
 
-/** @param {StreamRef} ref @param {(message: string) => void} done */
-export function appendDialog(ref, done) {
+/** @param {StreamRef} ref @param {WriteHooks} hooks */
+export function appendDialog(ref, { check, done }) {
   const draft = unsent?.stream === streamHref(ref) ? unsent : newDraft(streamHref(ref));
   unsent = draft;
   const submit = async () => {
@@ -139,5 +140,10 @@ export function appendDialog(ref, done) {
   };
   const warning =
     keyOf(ref) && h("small", {}, "The key you entered is sent with the record. An append cannot detect a wrong key.");
-  formDialog("Append a record", { action: "Append", submit, done, attempts: draft.attempts }, draft.content, warning);
+  formDialog(
+    "Append a record",
+    { action: "Append", check, submit, done, attempts: draft.attempts },
+    draft.content,
+    warning,
+  );
 }

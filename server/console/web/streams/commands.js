@@ -9,6 +9,11 @@ import { field, input } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 
+/**
+ * `check` fails unless the stream is still the one on the page.
+ * @typedef {{ check: () => Promise<void>, done: (message: string) => void }} WriteHooks
+ */
+
 /** @param {StreamRef} ref @param {"trim" | "fence" | "close"} name @param {Uint8Array | string} body */
 async function command(ref, name, body) {
   const config = await streamConfig(ref).catch(nullIfDenied);
@@ -21,8 +26,8 @@ async function command(ref, name, body) {
   );
 }
 
-/** @param {StreamRef} ref @param {(message: string) => void} done */
-export function trimDialog(ref, done) {
+/** @param {StreamRef} ref @param {WriteHooks} hooks */
+export function trimDialog(ref, { check, done }) {
   const point = input({ required: true, inputmode: "numeric" });
   const submit = async () => {
     const seq = parseU64(point.value, "The sequence number");
@@ -33,7 +38,7 @@ export function trimDialog(ref, done) {
   };
   formDialog(
     "Trim this stream?",
-    { action: "Trim records", danger: true, submit, done },
+    { action: "Trim records", danger: true, check, submit, done },
     h("p", {}, "This deletes the oldest records of ", named(ref.stream), ". It cannot be undone."),
     field(
       "Delete records before sequence number",
@@ -43,8 +48,8 @@ export function trimDialog(ref, done) {
   );
 }
 
-/** @param {StreamRef} ref @param {(message: string) => void} done */
-export function fenceDialog(ref, done) {
+/** @param {StreamRef} ref @param {WriteHooks} hooks */
+export function fenceDialog(ref, { check, done }) {
   const fence = input();
   const submit = async () => {
     await command(ref, "fence", fence.value);
@@ -52,7 +57,7 @@ export function fenceDialog(ref, done) {
   };
   formDialog(
     "Fence this stream?",
-    { action: "Set fencing token", danger: true, submit, done },
+    { action: "Set fencing token", danger: true, check, submit, done },
     h(
       "p",
       {},
@@ -64,13 +69,14 @@ export function fenceDialog(ref, done) {
   );
 }
 
-/** @param {StreamRef} ref @param {(message: string) => void} done */
-export function closeDialog(ref, done) {
+/** @param {StreamRef} ref @param {WriteHooks} hooks */
+export function closeDialog(ref, { check, done }) {
   formDialog(
     "Close this stream?",
     {
       action: "Close stream",
       danger: true,
+      check,
       submit: () => command(ref, "close", ""),
       done: () => done("Stream closed."),
     },

@@ -1,7 +1,8 @@
 /** @import { StreamRef } from "../api/types.js" */
 /** @import { View } from "../app/location.js" */
 /** @import { StreamState } from "../records/viewer.js" */
-import { configureStream, deleteStream, describeStream, streamConfig } from "../api/resources.js";
+import { describeStream } from "../api/describe.js";
+import { configureStream, deleteStream, streamConfig } from "../api/resources.js";
 import { setKey } from "../api/session.js";
 import { go, href, streamHref } from "../app/location.js";
 import { streamEditor } from "../config/fields.js";
@@ -19,8 +20,11 @@ import { appendDialog } from "./append.js";
 import { closeDialog, fenceDialog, trimDialog } from "./commands.js";
 import { readLinkDialog } from "./read-link.js";
 
-/** @param {StreamRef} ref */
-function deleteDialog(ref) {
+/** @type {StreamState["phase"][]} */
+const READABLE = ["open", "closed", "watch"];
+
+/** @param {StreamRef} ref @param {() => Promise<void>} check */
+function deleteDialog(ref, check) {
   const done = () => {
     setKey(ref, null);
     toast(["Deleting ", named(ref.stream), "."]);
@@ -28,7 +32,7 @@ function deleteDialog(ref) {
   };
   formDialog(
     "Delete this stream?",
-    { action: "Delete stream", danger: true, submit: () => deleteStream(ref), done },
+    { action: "Delete stream", danger: true, check, submit: () => deleteStream(ref), done },
     h("p", {}, "This deletes ", named(ref.stream), " and all its records. It cannot be undone."),
   );
 }
@@ -37,15 +41,19 @@ function deleteDialog(ref) {
 function streamSettings(ref, view) {
   let isWatch = false;
   return settings(view.signal, {
-    async load(signal) {
-      const { info, config } = await describeStream(ref, signal);
-      isWatch = Boolean(info?.watch ?? info?.queue);
-      // If the token may not see the configuration, this reports the missing permission.
-      return config ?? streamConfig(ref, signal);
+    async describe(signal) {
+      const described = await describeStream(ref, signal);
+      isWatch = described.kind !== "stream";
+      return described;
     },
+    load: (signal) => streamConfig(ref, signal),
     save: (changes) => configureStream(ref, changes),
     edit: (config) => streamEditor(config, { isWatch }),
-    remove: ["Delete stream", "Permanently delete this stream and all its records.", () => deleteDialog(ref)],
+    remove: [
+      "Delete stream",
+      "Permanently delete this stream and all its records.",
+      (check) => deleteDialog(ref, check),
+    ],
   });
 }
 
@@ -62,42 +70,41 @@ export function streamPage(ref, tab, view) {
   const bar = tabs(streamHref(ref), "Records", tab);
   if (tab) return page(head, bar, tab === "usage" ? streamUsage(ref, view) : streamSettings(ref, view));
 
-  const done = (/** @type {string} */ message) => {
-    toast(message);
-    viewer.showAppended();
+  const hooks = {
+    check: () => viewer.checkCurrent(),
+    done(/** @type {string} */ message) {
+      toast(message);
+      viewer.showAppended();
+    },
   };
   const closed = (/** @type {string} */ message) => {
-    search.focus();
-    offerWrites("closed");
-    done(message);
+    viewer.setPhase("closed");
+    focusFirst();
+    hooks.done(message);
   };
-  const search = button("Search", () => viewer.search(), { icon: "search" });
-  const trim = button("Trim", () => trimDialog(ref, done));
-  const writes = [
-    button("Fence", () => fenceDialog(ref, done)),
-    trim,
-    button("Close", () => closeDialog(ref, closed)),
-    button("Append", () => appendDialog(ref, done), { kind: "primary", icon: "plus" }),
+  /** @type {[action: HTMLElement, phases: StreamState["phase"][], needsKey?: boolean][]} */
+  const offers = [
+    [button("Search", () => viewer.search(), { icon: "search" }), READABLE, true],
+    [button("Export", () => exportDialog(ref, view.signal), { icon: "download" }), READABLE, true],
+    [button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }), READABLE],
+    [button("Fence", () => fenceDialog(ref, hooks)), ["open"]],
+    [button("Trim", () => trimDialog(ref, hooks)), ["open", "closed"]],
+    [button("Close", () => closeDialog(ref, { ...hooks, done: closed })), ["open"]],
+    [button("Append", () => appendDialog(ref, hooks), { kind: "primary", icon: "plus" }), ["open"], true],
   ];
-  const offerWrites = (/** @type {StreamState} */ state) => {
-    for (const action of writes) {
-      const offered = state === "open" || (state === "closed" && action === trim);
-      if (!offered && action === document.activeElement) search.focus();
-      action.hidden = !offered;
-    }
+  const actions = offers.map(([action]) => action);
+  const focusFirst = () => (actions.find((action) => action.checkVisibility()) ?? element.querySelector("h1"))?.focus();
+  const offer = (/** @type {StreamState} */ { phase, locked }) => {
+    const focused = actions.find((action) => action === document.activeElement);
+    for (const [action, phases, needsKey] of offers) action.hidden = !phases.includes(phase) || (locked && !!needsKey);
+    if (focused?.hidden) focusFirst();
   };
-  const viewer = new RecordViewer(ref, view, offerWrites, (queue) => {
-    element.querySelector(".page-head > .row")?.remove();
+  for (const action of actions) action.hidden = true;
+  const viewer = new RecordViewer(ref, view, offer, (isListed) => {
     bar.firstElementChild?.replaceChildren("Streams");
     viewer.summary.remove();
-    viewer.element.replaceWith(...queuePanel(ref, queue, view));
+    viewer.element.replaceWith(...queuePanel(ref, isListed, view));
   });
-  const actions = [
-    search,
-    button("Export", () => exportDialog(ref, view.signal), { icon: "download" }),
-    button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }),
-    writes,
-  ];
   const element = page({ ...head, actions }, bar, viewer.summary, viewer.element);
   element.classList.add("full");
   return element;

@@ -22,6 +22,8 @@ function open(title, ...content) {
  */
 export function formDialog(title, options, ...content) {
   const submit = async () => {
+    // Canceled during the check.
+    if (!dialog.open) return;
     const result = await options.submit();
     dialog.close();
     options.done(result);

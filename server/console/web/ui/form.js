@@ -9,6 +9,7 @@ import { toast } from "./toast.js";
  * @typedef {object} FormOptions
  * @property {string} action
  * @property {() => unknown} submit
+ * @property {() => Promise<unknown>} [check] Runs before each submission, and prevents it by failing.
  * @property {boolean} [danger]
  * @property {Child} [cancel]
  * @property {{ inDoubt: boolean }} [attempts] Whether one may have been applied. Pass it if the input outlives the form.
@@ -22,7 +23,7 @@ const earlierAttempt = () =>
  * @param {FormOptions} options
  * @param {Child[]} content
  */
-export function form({ action, submit, danger, cancel, attempts = { inDoubt: false } }, ...content) {
+export function form({ action, check, submit, danger, cancel, attempts = { inDoubt: false } }, ...content) {
   const problem = h("div", { class: "slot" }, attempts.inDoubt && earlierAttempt());
   const send = h("button", { class: `button ${danger ? "danger" : "primary"}`, type: "submit" }, action);
   const element = h(
@@ -37,6 +38,7 @@ export function form({ action, submit, danger, cancel, attempts = { inDoubt: fal
     enable(send, false);
     fill(problem);
     try {
+      await check?.();
       await submit();
       attempts.inDoubt = false;
     } catch (error) {

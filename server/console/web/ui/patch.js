@@ -1,6 +1,6 @@
 /**
  * Makes the children of `shown` equal to those of `wanted`, touching only what differs, so that the focus and a text
- * selection survive a refresh. Only for content without event listeners.
+ * selection survive a refresh. An element that is kept also keeps its old event listeners.
  * @param {Node} shown
  * @param {Node} wanted
  */

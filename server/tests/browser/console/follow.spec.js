@@ -44,7 +44,6 @@ test("a pause ends the session, and the live tail drops what was trimmed", async
   await expect(page.locator(".gap")).toHaveText("Records before 7 were trimmed or have expired");
 });
 
-const actions = (page) => page.locator(".page-head").getByRole("button");
 const WHEN_CLOSED = ["Search", "Export", "Read link", "Trim"];
 
 for (const auth of [true, false]) {
@@ -68,13 +67,12 @@ for (const auth of [true, false]) {
     await expect(ui.seqs).toHaveText(["1"]);
     await ui.button("Follow").click();
     await expect(ui.live).toHaveText("Closed");
-    await expect(actions(page)).toHaveText(WHEN_CLOSED);
+    await expect(ui.actions).toHaveText(WHEN_CLOSED);
   });
 }
 
 test("a stream that another writer closes offers no append, also on an earlier page", async ({
   ui,
-  page,
   cluster,
   stream,
 }) => {
@@ -83,10 +81,10 @@ test("a stream that another writer closes offers no append, also on an earlier p
   await expect(ui.live).toHaveText("Live");
   await expect(ui.button("Append")).toBeVisible();
   await stream.append([{ headers: [["", "close"]] }]);
-  await expect(actions(page)).toHaveText(WHEN_CLOSED);
+  await expect(ui.actions).toHaveText(WHEN_CLOSED);
   await ui.go(`${stream.route}?before=1`);
   await expect(ui.seqs).toHaveText(["0"]);
-  await expect(actions(page)).toHaveText(WHEN_CLOSED);
+  await expect(ui.actions).toHaveText(WHEN_CLOSED);
 });
 
 test("a silent connection is replaced", async ({ ui, page, cluster, stream }) => {

@@ -2,7 +2,7 @@
 import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { BASE64, base64, expect, hold, numbers, streamRoute, test, trimRecord } from "./support.js";
+import { BASE64, base64, expect, hold, numbers, setHidden, streamRoute, test, trimRecord } from "./support.js";
 
 const SECOND_BATCH = /seq_num=1000&count=1000$/;
 const hits = (ui) => ui.dialog.locator(".hits .seq");
@@ -31,10 +31,7 @@ test("an encrypted, trimmed stream is searched and exported", async ({ ui, page,
   await append(["café", "<b>CAFÉ</b>", { headers: [["at", "café"]] }, ...numbers(3, 150)]);
   await append([trimRecord(1)], BASE64);
   await ui.open(cluster, streamRoute(basin, "s"));
-  await ui.button("Search").click();
-  await search(ui, "café");
-  await expect(ui.alert).toContainText("Enter its key");
-  await ui.button("Done").click();
+  await expect(ui.actions).toHaveText(["Read link", "Fence", "Trim", "Close"]);
   await ui.field("Encryption key").fill(key);
   await ui.button("Use key").click();
   await ui.button("Search").click();
@@ -54,6 +51,8 @@ test("an encrypted, trimmed stream is searched and exported", async ({ ui, page,
   await ui.button("Done").click();
   expect(await exported(ui)).toMatch(/^\{"seq_num":1,.*CAFÉ(.*\n){149}$/);
   await ui.button("Forget key").click();
+  await ui.field("Encryption key").fill(key);
+  await ui.button("Use key").click();
   await ui.button("Search").click();
   await expect(ui.dialog).not.toContainText("café");
 });
@@ -122,7 +121,10 @@ test("an export that cannot be complete saves nothing", async ({ ui, page, stand
   const append = (records, format) => api.append(basin, "s", records, format);
   await api.createStream(basin, "s");
   await twoBatches(append);
-  await ui.open(cell, streamRoute(basin, "s"));
+  await ui.open(cell, streamRoute(basin, "s"), null);
+  // Otherwise the page could notice that the stream is replaced, and withdraw Export.
+  await setHidden(page, true);
+  await ui.signIn(cell.rootToken);
   const downloads = [];
   page.on("download", (download) => downloads.push(download));
 

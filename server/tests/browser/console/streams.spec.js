@@ -73,7 +73,7 @@ test("a watch is created, shows its prefix and offers no writes", async ({ ui, p
   await expect(page.locator(".summary")).toContainText("all streams");
   await create("inbox", "ev");
   await expect(page.locator(".summary")).toContainText("prefix ev");
-  await expect(page.locator(".page-head").getByRole("button")).toHaveText(["Search", "Export", "Read link"]);
+  await expect(ui.actions).toHaveText(["Search", "Export", "Read link"]);
   await ui.button("Follow").click();
   await stream.append(["hello"]);
   await expect(ui.bodies.last()).toContainText("events");

@@ -15,6 +15,7 @@ class Console {
     this.alert = page.getByRole("alert");
     this.title = page.getByRole("heading", { level: 1 });
     this.live = page.getByRole("status", { name: "Live tail" });
+    this.actions = page.locator(".page-head").getByRole("button");
     this.rows = page.locator(".record");
     this.seqs = this.rows.locator(".seq");
     this.bodies = this.rows.locator(".text");
