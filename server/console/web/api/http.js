@@ -1,10 +1,13 @@
+/** @import { Target } from "./permissions.js" */
 import { ApiError, errorFrom } from "./errors.js";
 import { parseJson, writeJson } from "./json.js";
+import { noteRefusal } from "./permissions.js";
 import { refused, token } from "./session.js";
 
 /**
  * @typedef {object} Call
  * @property {string} needs The permission to name after a 403.
+ * @property {Target} [target] The basin or stream for which to remember a 403.
  * @property {string} [method]
  * @property {ApiError["effect"]} [effect]
  * @property {Record<string, string | number | bigint | undefined>} [query]
@@ -49,6 +52,7 @@ function failure(cause, call) {
   const error = cause instanceof ApiError ? cause : new ApiError("network", "No complete response came from the node.");
   error.needs = call.needs;
   error.effect = call.effect ?? (call.method ? "change" : "read");
+  if (error.code === "permission_denied" && call.target) noteRefusal(call.target, error);
   return error;
 }
 

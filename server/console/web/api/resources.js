@@ -24,7 +24,7 @@ async function list(kind, call) {
  */
 export async function streamRequest(ref, suffix, call) {
   const headers = { ...call.headers, "s2-basin": ref.basin };
-  return await request(`streams/${segment(ref.stream)}${suffix}`, { ...call, headers });
+  return await request(`streams/${segment(ref.stream)}${suffix}`, { ...call, headers, target: ref });
 }
 
 /** Fails with `authn` unless the node accepts this token. @param {string | null} candidate */
@@ -57,10 +57,11 @@ export const basinConfig = (basin, signal) =>
 
 /** @type {(basin: string, changes: object) => Promise<BasinConfig>} */
 export const configureBasin = (basin, body) =>
-  request(`basins/${segment(basin)}`, { method: "PATCH", body, needs: "reconfigure-basin" });
+  request(`basins/${segment(basin)}`, { method: "PATCH", body, target: { basin }, needs: "reconfigure-basin" });
 
 /** @type {(basin: string) => Promise<unknown>} */
-export const deleteBasin = (basin) => request(`basins/${segment(basin)}`, { method: "DELETE", needs: "delete-basin" });
+export const deleteBasin = (basin) =>
+  request(`basins/${segment(basin)}`, { method: "DELETE", target: { basin }, needs: "delete-basin" });
 
 /** @type {(basin: string, query: ListQuery, signal: AbortSignal) => Promise<Page<Resource>>} */
 export const listStreams = (basin, query, signal) => list("streams", { headers: { "s2-basin": basin }, query, signal });
@@ -72,6 +73,7 @@ export async function createStream({ basin, stream }, config, { watch, queue }) 
     method: "POST",
     headers: { "s2-basin": basin },
     body: { stream, config, watch, queue },
+    target: { basin, stream },
     needs: watch || queue ? "create-stream, list-streams, check-tail" : "create-stream",
   });
   if ((watch && !created.watch) || (queue && !created.queue)) {

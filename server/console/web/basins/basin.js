@@ -12,6 +12,7 @@ import { button, field, input } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { fill, h } from "../ui/dom.js";
 import { failure, notice } from "../ui/notice.js";
+import { permitted } from "../ui/permitted.js";
 import { toast } from "../ui/toast.js";
 import { basinUsage } from "../usage/pages.js";
 
@@ -38,7 +39,7 @@ function deleteDialog(basin, check) {
 function content(basin, tab, view) {
   if (!tab) return streamList(basin, view);
   if (tab === "usage") return basinUsage(basin, view);
-  return settings(view.signal, {
+  return settings({ basin }, view.signal, {
     describe: (signal) => describeBasin(basin, signal),
     load: (signal) => basinConfig(basin, signal),
     save: (changes) => configureBasin(basin, changes),
@@ -69,7 +70,7 @@ function creation(basin, signal) {
       if (hasCode(error, "basin_deletion_pending")) fill(reason, failure(error));
     },
   );
-  return { action, reason };
+  return { action: permitted({ basin }, "create-stream", action), reason };
 }
 
 /** @param {string} basin @param {string | undefined} tab @param {View} view */

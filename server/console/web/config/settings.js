@@ -1,3 +1,4 @@
+/** @import { Target } from "../api/permissions.js" */
 /** @import { Resource } from "../api/types.js" */
 /** @import { Editor } from "./fields.js" */
 import { InputError } from "../text/parse.js";
@@ -5,12 +6,14 @@ import { card } from "../ui/blocks.js";
 import { button } from "../ui/controls.js";
 import { fill, h } from "../ui/dom.js";
 import { form } from "../ui/form.js";
+import { permitted } from "../ui/permitted.js";
 import { region } from "../ui/region.js";
 import { toast } from "../ui/toast.js";
 
 /**
  * The settings tab of a basin or a stream. It never changes a later one of the same name, if the token can list them.
  * @template Config
+ * @param {Target} target
  * @param {AbortSignal} signal
  * @param {object} options
  * @param {(signal: AbortSignal) => Promise<{ info: Resource | undefined, config: Config | null }>} options.describe
@@ -19,7 +22,9 @@ import { toast } from "../ui/toast.js";
  * @param {(config: Config) => Editor} options.edit
  * @param {[action: string, effect: string, open: (check: () => Promise<void>) => void]} options.remove
  */
-export function settings(signal, { describe, load, save, edit, remove: [action, effect, open] }) {
+export function settings(target, signal, { describe, load, save, edit, remove: [action, effect, open] }) {
+  const noun = target.stream === undefined ? "basin" : "stream";
+
   /** @param {Config} config @param {() => Promise<void>} check */
   function configForm(config, check) {
     let editor = edit(config);
@@ -31,7 +36,9 @@ export function settings(signal, { describe, load, save, edit, remove: [action, 
       fill(fields, editor.content);
       toast("Configuration saved.");
     };
-    return form({ action: "Save changes", check, submit }, fields);
+    const element = form({ action: "Save changes", check, submit }, fields);
+    permitted(target, `reconfigure-${noun}`, /** @type {HTMLElement} */ (element.lastElementChild));
+    return element;
   }
 
   return region(signal, async (loading) => {
@@ -46,11 +53,12 @@ export function settings(signal, { describe, load, save, edit, remove: [action, 
     // If the token may not see the configuration, `load` reports the missing permission.
     const configuration = region(signal, async (inner) => configForm(config ?? (await load(inner)), check));
     const remove = button(action, () => open(check), { kind: "risky" });
+    const deletion = card("Delete", h("div", { class: "row spread padded" }, h("p", {}, effect), remove));
     return h(
       "div",
       { class: "stack column" },
       card("Configuration", configuration.element),
-      card("Delete", h("div", { class: "row spread padded" }, h("p", {}, effect), remove)),
+      permitted(target, `delete-${noun}`, deletion),
     );
   }).element;
 }

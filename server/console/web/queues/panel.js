@@ -3,7 +3,7 @@
 /** @import { Column } from "../ui/blocks.js" */
 /** @import { Tone } from "../ui/types.js" */
 import { findStream } from "../api/describe.js";
-import { listQueued } from "../api/queues.js";
+import { listQueued, SEEK_NEEDS } from "../api/queues.js";
 import { setQuery, streamHref } from "../app/location.js";
 import { prefixText } from "../config/fields.js";
 import { capitalize, count, plural } from "../text/format.js";
@@ -11,6 +11,7 @@ import { badge, card, empty, facts, named, row, table } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
 import { h } from "../ui/dom.js";
 import { patch } from "../ui/patch.js";
+import { permitted } from "../ui/permitted.js";
 import { region } from "../ui/region.js";
 import { seekDialog } from "./seek.js";
 
@@ -33,7 +34,7 @@ function columns(ref, open) {
       const element = button(action, () => open(action, stream), { kind: "small", label: `${action} ${stream}` });
       // Two names can have the same label, and a refresh must not take one's button for the other's.
       element.value = stream;
-      return element;
+      return permitted(ref, SEEK_NEEDS, element);
     });
   return [
     ["Stream", ({ stream, error }) => [link(stream), error && h("small", {}, error)], "main"],
@@ -101,5 +102,12 @@ export function queuePanel(ref, isListed, view) {
   };
   const results = region(view.signal, load, REFRESH_MS);
   const pager = h("div", { class: "joined" }, first, next);
-  return [summary, card(null, h("div", { class: "toolbar" }, filter, row(parked, pager)), results.element)];
+  return [
+    summary,
+    card(
+      null,
+      h("div", { class: "toolbar" }, filter, row(permitted(ref, SEEK_NEEDS, row(parked)), pager)),
+      results.element,
+    ),
+  ];
 }

@@ -14,6 +14,7 @@ import { named, page, tabs } from "../ui/blocks.js";
 import { button } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
+import { permitted } from "../ui/permitted.js";
 import { toast } from "../ui/toast.js";
 import { streamUsage } from "../usage/pages.js";
 import { appendDialog } from "./append.js";
@@ -40,7 +41,7 @@ function deleteDialog(ref, check) {
 /** @param {StreamRef} ref @param {View} view */
 function streamSettings(ref, view) {
   let isWatch = false;
-  return settings(view.signal, {
+  return settings(ref, view.signal, {
     async describe(signal) {
       const described = await describeStream(ref, signal);
       isWatch = described.kind !== "stream";
@@ -82,21 +83,24 @@ export function streamPage(ref, tab, view) {
     focusFirst();
     hooks.done(message);
   };
-  /** @type {[action: HTMLElement, phases: StreamState["phase"][], needsKey?: boolean][]} */
+  const link = button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" });
+  const append = button("Append", () => appendDialog(ref, hooks), { kind: "primary", icon: "plus" });
+  /** @type {[action: HTMLElement, needs: string, phases: StreamState["phase"][], needsKey?: boolean][]} */
   const offers = [
-    [button("Search", () => viewer.search(), { icon: "search" }), READABLE, true],
-    [button("Export", () => exportDialog(ref, view.signal), { icon: "download" }), READABLE, true],
-    [button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }), READABLE],
-    [button("Fence", () => fenceDialog(ref, hooks)), ["open"]],
-    [button("Trim", () => trimDialog(ref, hooks)), ["open", "closed"]],
-    [button("Close", () => closeDialog(ref, { ...hooks, done: closed })), ["open"]],
-    [button("Append", () => appendDialog(ref, hooks), { kind: "primary", icon: "plus" }), ["open"], true],
+    [button("Search", () => viewer.search(), { icon: "search" }), "read", READABLE, true],
+    [button("Export", () => exportDialog(ref, view.signal), { icon: "download" }), "read", READABLE, true],
+    [link, "read", READABLE],
+    [button("Fence", () => fenceDialog(ref, hooks)), "append, fence", ["open"]],
+    [button("Trim", () => trimDialog(ref, hooks)), "append, trim", ["open", "closed"]],
+    [button("Close", () => closeDialog(ref, { ...hooks, done: closed })), "append, fence", ["open"]],
+    [append, "append", ["open"], true],
   ];
-  const actions = offers.map(([action]) => action);
+  const actions = offers.map(([action, needs]) => permitted(ref, needs, action));
   const focusFirst = () => (actions.find((action) => action.checkVisibility()) ?? element.querySelector("h1"))?.focus();
   const offer = (/** @type {StreamState} */ { phase, locked }) => {
     const focused = actions.find((action) => action === document.activeElement);
-    for (const [action, phases, needsKey] of offers) action.hidden = !phases.includes(phase) || (locked && !!needsKey);
+    for (const [action, , phases, needsKey] of offers)
+      action.hidden = !phases.includes(phase) || (locked && !!needsKey);
     if (focused?.hidden) focusFirst();
   };
   for (const action of actions) action.hidden = true;

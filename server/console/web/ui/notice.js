@@ -37,6 +37,7 @@ export function failure(error, reload) {
     return notice("bad", "The console ran into an error", String(error));
   }
   const message = sentence(error.message);
+  if (error.reason === "audit_read_only") return notice("info", "Permission denied", message);
   if (error.code === "permission_denied") {
     const needs = error.needs && [" This needs ", h("code", {}, error.needs), " and a scope that covers the request."];
     return notice("info", "Permission denied", [message, needs]);

@@ -17,8 +17,15 @@ test("a token that can only read opens its stream by name, and each refusal is e
     await ui.button("Open").click();
   }
   await expect(ui.bodies).toHaveText(["mine"]);
-  await ui.submit("Append", { Body: "no" });
-  await expect(ui.alert).toContainText("This needs append");
+  for (const [action, needs, left] of [
+    ["Fence", "append, fence", ["Trim", "Append"]],
+    ["Append", "append", []],
+  ]) {
+    await ui.submit(action);
+    await expect(ui.alert).toContainText(`This needs ${needs}`);
+    await ui.button("Cancel").click();
+    await expect(ui.actions).toHaveText(["Search", "Export", "Read link", ...left]);
+  }
   const refusals = {
     [`${stream.route}-other`]: "read",
     [`${stream.route}/settings`]: "get-stream-config",
@@ -31,6 +38,27 @@ test("a token that can only read opens its stream by name, and each refusal is e
     await ui.go(route);
     await expect(ui.alert).toContainText(`This needs ${permission}`);
   }
+});
+
+test("a token that cannot read is offered no reads", async ({ ui, cluster, stream }) => {
+  await ui.open(cluster, stream.route, (await stream.token(["append", "fence", "trim"])).token);
+  await expect(ui.alert).toContainText("This needs read");
+  await expect(ui.actions).toHaveText(["Fence", "Trim", "Close", "Append"]);
+});
+
+test("the audit basin is offered no writes", async ({ ui, standalone }) => {
+  const cell = await standalone({ auth: false, args: ["--audit=audit-log"] });
+  await expect(() => cell.api.request("GET", "/v1/streams/events", { basin: "audit-log" })).toPass();
+  await ui.open(cell, "basins/audit-log", null);
+  await ui.submit("New stream", { Name: "mine" });
+  await expect(ui.alert).toContainText("read-only");
+  await ui.button("Cancel").click();
+  await expect(ui.actions).toHaveCount(0);
+  await ui.link("events").click();
+  await expect(ui.actions).toHaveText(["Search", "Export", "Read link"]);
+  await ui.link("Settings").click();
+  await ui.field("Retention").waitFor();
+  await expect(ui.button(/^(Delete|Save)/)).toHaveCount(0);
 });
 
 test("a console whose code fails to load says what to do", async ({ ui, page, cluster }) => {
