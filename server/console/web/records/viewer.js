@@ -481,7 +481,7 @@ export class RecordViewer {
     enable(this.#older, ready && hasOlder);
     enable(this.#newer, this.#mode === "paused" || (this.#mode === "page" && this.#next < this.#tail));
     const last = this.#list.records.at(-1);
-    fill(this.#extent, first && `Records ${first.seq} to ${last?.seq}`, isPart && ". Other pages have more text.");
+    fill(this.#extent, first && `Records ${first.seq} to ${last?.seq}`, isPart && ". The rest is on other pages.");
     if (ready) fill(this.#tailText, String(this.#tail));
   }
 }

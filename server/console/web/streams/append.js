@@ -139,7 +139,8 @@ export function appendDialog(ref, { check, done }) {
     return `Appended record ${seq}.`;
   };
   const warning =
-    keyOf(ref) && h("small", {}, "The key you entered is sent with the record. An append cannot detect a wrong key.");
+    keyOf(ref) &&
+    h("small", {}, "The key you entered is sent with the record. An older stream cannot detect a wrong key.");
   formDialog(
     "Append a record",
     { action: "Append", check, submit, done, attempts: draft.attempts },

@@ -5,6 +5,7 @@ import { listTokens, revokeToken } from "../api/resources.js";
 import { token } from "../api/session.js";
 import { href } from "../app/location.js";
 import { localMinute, plural, roughly } from "../text/format.js";
+import { InputError } from "../text/parse.js";
 import { badge, empty, muted, named, page } from "../ui/blocks.js";
 import { button, checkbox } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
@@ -49,8 +50,17 @@ function expiry({ expires_at }) {
   );
 }
 
-/** @param {string} id @param {() => void} reload */
-function revokeDialog(id, reload) {
+/** A token has no creation time, so a new one shows only by its other fields. @param {TokenInfo} listed */
+async function checkSameToken(listed) {
+  const [now] = (await listTokens({ prefix: listed.id, limit: 1 }, new AbortController().signal)).items;
+  if (now?.id === listed.id && JSON.stringify(now) !== JSON.stringify(listed)) {
+    throw new InputError("This ID now belongs to another token. Refresh the list to see it.");
+  }
+}
+
+/** @param {string} id @param {TokenInfo | undefined} listed @param {() => void} reload */
+function revokeDialog(id, listed, reload) {
+  const check = async () => listed && checkSameToken(listed);
   const cascade = checkbox("Also revoke the tokens it issued, and theirs");
   const done = (/** @type {{ revoked: number } | null} */ result) => {
     if (result) toast(`Revoked ${plural(result.revoked, "token")}.`);
@@ -61,7 +71,7 @@ function revokeDialog(id, reload) {
   };
   formDialog(
     "Revoke this token?",
-    { action: "Revoke token", danger: true, submit: () => revokeToken(id, cascade.box.checked), done },
+    { action: "Revoke token", danger: true, check, submit: () => revokeToken(id, cascade.box.checked), done },
     h("p", {}, "Clients and read links that use ", named(id), " stop working within a second. This cannot be undone."),
     cascade.element,
   );
@@ -69,8 +79,8 @@ function revokeDialog(id, reload) {
 
 /** @param {View} view */
 export function tokensPage(view) {
-  /** @type {(id: string) => void} */
-  const revoke = (id) => revokeDialog(id, tokens.reload);
+  /** @type {(id: string, listed?: TokenInfo) => void} */
+  const revoke = (id, listed) => revokeDialog(id, listed, tokens.reload);
   const tokens = listing(view, {
     noun: "token",
     list: listTokens,
@@ -87,7 +97,7 @@ export function tokensPage(view) {
       ["Expires", expiry],
       [
         "Action",
-        ({ id }) => button("Revoke", () => revoke(id), { kind: "small risky", label: `Revoke ${id}` }),
+        (info) => button("Revoke", () => revoke(info.id, info), { kind: "small risky", label: `Revoke ${info.id}` }),
         "number",
       ],
     ],

@@ -1,5 +1,5 @@
-// Pages whose stream or basin someone else changes. A hidden tab does not poll, and one that is shown polls at once.
-import { expect, hold, setHidden, streamRoute, test } from "./support.js";
+// Pages whose stream, basin or token someone else changes. A hidden tab does not poll, and one that is shown polls at once.
+import { expect, hold, setHidden, streamRoute, test, uniqueName } from "./support.js";
 
 const READING = ["Search", "Export", "Read link"];
 const GONE = /was deleted|not found/;
@@ -51,6 +51,18 @@ test("no action reaches a later stream or basin of the same name", async ({ ui, 
   await api.request("DELETE", `/v1/basins/${basin}`);
   await expect(() => api.createBasin({}, basin)).toPass({ intervals: [100] });
   await refused("Delete basin", { "Type the basin's name to confirm": basin });
+});
+
+test("Revoke spares a later token with the same ID", async ({ ui, cluster, api }) => {
+  const id = uniqueName("reused");
+  await api.issueToken({ ops: ["read"] }, { id });
+  await ui.open(cluster, `tokens?prefix=${id}`);
+  await ui.button(`Revoke ${id}`).click();
+  await api.revokeToken(id);
+  await api.issueToken({ ops: ["append"] }, { id });
+  await ui.button("Revoke token").click();
+  await expect(ui.alert).toContainText("now belongs to another token");
+  expect((await api.request("GET", `/v1/access-tokens?prefix=${id}`)).access_tokens).toHaveLength(1);
 });
 
 test("a page notices new records, a close and a deletion", async ({ ui, page, cluster, stream }) => {

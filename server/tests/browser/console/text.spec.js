@@ -80,7 +80,7 @@ test("joined text is bounded, and paging loses no character or match", async ({ 
   await page.getByText("Records 2 to 2").waitFor();
   await ui.button("Pause").click();
   await shown(ui).toBe(`é${last}`);
-  await expect(page.locator(".foot")).toContainText("Other pages have more text");
+  await expect(page.locator(".foot")).toContainText("The rest is on other pages");
   await expect(page.getByRole("button", { name: /^Copy/ })).toHaveText(["Copy this part"]);
   await append([trimRecord(1)]);
   await ui.button("Older").click();
