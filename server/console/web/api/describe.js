@@ -30,21 +30,29 @@ export async function findStream(ref, signal, extra) {
   return info;
 }
 
-/** Asks for the streams that this one covers, which needs only `read`. @param {StreamRef} ref @param {AbortSignal} signal */
+/** @typedef {{ kind: "stream" | "watch" | "queue", readRefusal?: unknown }} Kind */
+
+/**
+ * Asks for the streams that this one covers, which needs only `read`.
+ * @param {StreamRef} ref
+ * @param {AbortSignal} signal
+ * @returns {Promise<Kind>}
+ */
 async function unlistedKind(ref, signal) {
   try {
     /** @type {object} */
     const page = await streamRequest(ref, "/watched", { query: { limit: 1 }, signal, needs: "read" });
-    return "counts" in page ? "queue" : "watch";
+    return { kind: "counts" in page ? "queue" : "watch" };
   } catch (error) {
+    if (hasCode(error, "permission_denied")) return { kind: "stream", readRefusal: error };
     // A node from before watches answers `bad_path`.
-    if (hasCode(error, "invalid", "permission_denied", "bad_path")) return "stream";
+    if (hasCode(error, "invalid", "bad_path")) return { kind: "stream" };
     throw error;
   }
 }
 
-/** @param {Resource} info */
-const listedKind = ({ queue, watch }) => (queue ? "queue" : watch ? "watch" : "stream");
+/** @param {Resource} info @returns {Kind} */
+const listedKind = ({ queue, watch }) => ({ kind: queue ? "queue" : watch ? "watch" : "stream" });
 
 /**
  * Fails if the stream is known to be missing: call it before a read, which could create the stream.
@@ -57,7 +65,7 @@ export async function describeStream(ref, signal, extra) {
     findStream(ref, signal, extra),
     streamConfig(ref, signal).catch(nullIfDenied),
   ]);
-  return { info, config, kind: info ? listedKind(info) : await unlistedKind(ref, signal) };
+  return { info, config, ...(info ? listedKind(info) : await unlistedKind(ref, signal)) };
 }
 
 /** The basin's entry in the list. Fails if the basin is being deleted. @param {string} basin @param {AbortSignal} signal */

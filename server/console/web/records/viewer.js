@@ -85,8 +85,8 @@ export class RecordViewer {
   #tail = 0n;
   /** @type {string | undefined} */
   #createdAt;
-  /** @type {StreamRecord | undefined} The record before an empty page, by which a live tail recognizes the stream. */
-  #preceding;
+  /** @type {StreamRecord | undefined} The record before `#next`, shown or not, by which a live tail recognizes the stream. */
+  #last;
   /** @type {RecordSearch | undefined} */
   #search;
   #live = followControl(() => this.#toggle());
@@ -283,7 +283,7 @@ export class RecordViewer {
     this.#live.show("");
     this.#updatePager();
     try {
-      const { encrypted, closed, type, kind } = await this.#describe(signal);
+      const { encrypted, closed, type, kind, readRefusal } = await this.#describe(signal);
       if (kind === "queue") {
         this.setPhase("unusable");
         return this.#onQueue(this.#createdAt !== undefined);
@@ -292,10 +292,13 @@ export class RecordViewer {
       const locked = encrypted && !keyOf(this.#ref);
       this.setPhase(writable ? (closed ? "closed" : "open") : "watch", locked);
       if (locked) return this.#lock();
+      // Even a request for the tail could create a missing stream.
+      if (readRefusal) throw readRefusal;
       const { records, next, tail, lead } = await this.#readPage(type, signal);
       const follow = query.get("follow") === "1";
-      if (follow && records.length === 0) this.#preceding = await recordBefore(this.#ref, next, signal);
+      const last = records.at(-1) ?? (follow ? await recordBefore(this.#ref, next, signal) : undefined);
       signal.throwIfAborted();
+      this.#last = last;
       [this.#mode, this.#next, this.#tail] = ["page", next, tail];
       fill(
         this.#list.placeholder,
@@ -321,7 +324,7 @@ export class RecordViewer {
 
   /** Shows what is known of the stream. @param {AbortSignal} signal */
   async #describe(signal) {
-    const { info, config, kind } = await describeStream(this.#ref, signal, { summary: "true" });
+    const { info, config, kind, readRefusal } = await describeStream(this.#ref, signal, { summary: "true" });
     const peeked = info?.summary ? undefined : await peek(this.#ref, signal);
     const [type, closed] = [info ? info.content_type : peeked?.type, info?.summary?.closed ?? peeked?.closed];
     signal.throwIfAborted();
@@ -347,7 +350,7 @@ export class RecordViewer {
     if (info && !info.cipher) setKey(this.#ref, null);
     const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
     this.#offerKey(encrypted);
-    return { encrypted, closed, type, kind };
+    return { encrypted, closed, type, kind, readRefusal };
   }
 
   /** @param {boolean} offer */
@@ -415,14 +418,14 @@ export class RecordViewer {
     const signal = this.#restart();
     this.#mode = "following";
     this.#list.scrollToEnd();
-    const cursor = { next: this.#next, last: this.#list.records.at(-1) ?? this.#preceding, createdAt: this.#createdAt };
+    const cursor = { next: this.#next, last: this.#last, createdAt: this.#createdAt };
     try {
       await liveTail(this.#ref, cursor, this.#list.limits, signal, (fresh, { state, note, tail }) => {
         this.#live.show(state, note);
         if (cursor.next === this.#next && tail <= this.#tail) return;
         if (tail > this.#tail) this.#tail = tail;
         this.#next = cursor.next;
-        this.#preceding = cursor.last;
+        this.#last = cursor.last;
         this.#extend(fresh);
         if (this.#joinedField) this.#picker.extend(fresh.records);
         if (this.#answerBegins(fresh.records)) void this.#load();

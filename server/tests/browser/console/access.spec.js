@@ -40,10 +40,14 @@ test("a token that can only read opens its stream by name, and each refusal is e
   }
 });
 
-test("a token that cannot read is offered no reads", async ({ ui, cluster, stream }) => {
-  await ui.open(cluster, stream.route, (await stream.token(["append", "fence", "trim"])).token);
+test("a token that cannot read is offered no reads, and creates no stream", async ({ ui, cluster, api }) => {
+  const basin = await api.createBasin({ create_stream_on_read: true });
+  const ops = ["check-tail", "append", "fence", "trim"];
+  const { token } = await api.issueToken({ basins: { exact: basin }, streams: { exact: "s" }, ops });
+  await ui.open(cluster, `basins/${basin}/streams/s`, token);
   await expect(ui.alert).toContainText("This needs read");
   await expect(ui.actions).toHaveText(["Fence", "Trim", "Close", "Append"]);
+  expect((await api.request("GET", "/v1/streams", { basin })).streams).toEqual([]);
 });
 
 test("the audit basin is offered no writes", async ({ ui, standalone }) => {

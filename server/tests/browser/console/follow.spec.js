@@ -42,6 +42,11 @@ test("a pause ends the session, and the live tail drops what was trimmed", async
   await stream.append([{ body: base64("new") }, trimRecord(7)], BASE64);
   await expect(page.locator(".passage")).toHaveText("new");
   await expect(page.locator(".gap")).toHaveText("Records before 7 were trimmed or have expired");
+  await stream.append([{}, trimRecord(99)], BASE64);
+  await page.getByText("No records here").waitFor();
+  // That batch stays readable for a few seconds, and must not be taken for another stream's.
+  await page.reload();
+  await expect(ui.live).toHaveText("Live");
 });
 
 const WHEN_CLOSED = ["Search", "Export", "Read link", "Trim"];

@@ -1,4 +1,4 @@
-import { expect, setHidden, streamRoute, test } from "./support.js";
+import { BASE64, expect, setHidden, streamRoute, test, trimRecord } from "./support.js";
 
 test("a queue is created, shows errors, and retries and skips parked streams", async ({ ui, page, cluster, api }) => {
   const basin = await api.createBasin();
@@ -39,6 +39,16 @@ test("a queue is created, shows errors, and retries and skips parked streams", a
   await expect(page.getByText("None has this state.")).toBeVisible();
   const jobs = [await post("claim", {}), await post("claim", {})];
   expect(jobs.map(({ stream, records }) => `${stream} ${records[0].body}`).sort()).toEqual(["s/b two", "s/c one"]);
+
+  for (const { lease, next } of jobs) await post("ack", { lease, next });
+  await post("seek", { streams: ["s/b", "s/c"].map((stream) => ({ stream, next: 3 })) });
+  await api.createStream(basin, "s/d");
+  await api.append(basin, "s/d", ["lost", "lost", "kept"]);
+  await api.append(basin, "s/d", [trimRecord(2)], BASE64);
+  const { lease, next } = await post("claim", {});
+  await post("ack", { lease, next });
+  await setHidden(page, false);
+  await expect(page.locator(".summary")).toContainText("Removed unhandled2 records");
 
   await ui.go(`basins/${basin}`);
   await expect(page.locator("tbody small")).toHaveText(["Queue of prefix s/"]);
