@@ -1,5 +1,5 @@
 import { ApiError } from "./api/errors.js";
-import { probe } from "./api/resources.js";
+import { loadPermissions, probe } from "./api/resources.js";
 import { onRefused, token } from "./api/session.js";
 import { parseRoute } from "./app/location.js";
 import { pageFor } from "./app/routes.js";
@@ -24,7 +24,8 @@ async function render() {
   const { path, query } = parseRoute(location.hash);
   const { signal } = view;
   frame.open(path[0] ?? "basins");
-  const build = await pageFor(path);
+  const target = path[0] === "basins" ? { basin: path[1], stream: path[3] } : {};
+  const [build] = await Promise.all([pageFor(path), loadPermissions(target, signal)]);
   if (!signal.aborted) frame.show(build({ query, signal }));
 }
 

@@ -1,14 +1,13 @@
-// The permissions that the token is known to lack. The API cannot be asked for them, so they come from its refusals.
-// Trial requests would fill the audit log with denied writes that nobody attempted.
+// The permissions that the token is known to lack, from the node's list of its operations and from refusals.
 /** @import { ApiError } from "./errors.js" */
 import { token } from "./session.js";
 
-/** @typedef {{ basin: string, stream?: string }} Target */
+/** @typedef {{ basin?: string | undefined, stream?: string | undefined }} Target */
 
 /** @type {Map<string, Set<string>>} The `needs` of refused requests, by token and target. */
 const refusals = new Map();
-/** @type {Set<string>} */
-const readOnlyBasins = new Set();
+/** @type {Map<string, string[]>} The allowed operations, by token and target. */
+const granted = new Map();
 /** Fires `change` after each refusal. */
 export const permissions = new EventTarget();
 
@@ -17,15 +16,20 @@ const keyOf = ({ basin, stream }) => JSON.stringify([token(), basin, stream]);
 
 /** @param {Target} target @param {ApiError} error A `permission_denied`. */
 export function noteRefusal(target, error) {
-  if (error.reason === "audit_read_only") readOnlyBasins.add(target.basin);
-  else refusals.set(keyOf(target), new Set(refusals.get(keyOf(target))).add(error.needs));
+  refusals.set(keyOf(target), new Set(refusals.get(keyOf(target))).add(error.needs));
   permissions.dispatchEvent(new Event("change"));
 }
 
-/** @param {Target} target @param {string} needs Either `read`, or permissions of which one is a write. */
+/** @param {Target} target @param {string[]} operations */
+export function noteGranted(target, operations) {
+  granted.set(keyOf(target), operations);
+}
+
+/** @param {Target} target @param {string} needs */
 export function isDenied(target, needs) {
-  if (needs !== "read" && readOnlyBasins.has(target.basin)) return true;
   const wanted = needs.split(", ");
+  const allowed = granted.get(keyOf(target));
+  if (allowed && !wanted.every((name) => allowed.includes(name))) return true;
   const refused = [...(refusals.get(keyOf(target)) ?? [])];
   return refused.some((each) => each.split(", ").every((name) => wanted.includes(name)));
 }

@@ -2,6 +2,7 @@
 /** @import { Call } from "./http.js" */
 import { ApiError, hasCode, nullIfDenied } from "./errors.js";
 import { ping, request, segment } from "./http.js";
+import { noteGranted } from "./permissions.js";
 
 /**
  * @template T
@@ -25,6 +26,18 @@ async function list(kind, call) {
 export async function streamRequest(ref, suffix, call) {
   const headers = { ...call.headers, "s2-basin": ref.basin };
   return await request(`streams/${segment(ref.stream)}${suffix}`, { ...call, headers, target: ref });
+}
+
+/**
+ * Asks which operations the token allows. After a failure, the page offers every action until it is refused.
+ * @param {import("./permissions.js").Target} target
+ * @param {AbortSignal} signal
+ */
+export async function loadPermissions(target, signal) {
+  /** @type {Promise<{ operations: string[] }>} */
+  const asking = request("permissions", { query: target, signal, timeoutMs: 5000, needs: "" });
+  const answer = await asking.catch(() => null);
+  if (answer) noteGranted(target, answer.operations);
 }
 
 /** Fails with `authn` unless the node accepts this token. @param {string | null} candidate */
@@ -73,7 +86,6 @@ export async function createStream({ basin, stream }, config, { watch, queue }) 
     method: "POST",
     headers: { "s2-basin": basin },
     body: { stream, config, watch, queue },
-    target: { basin, stream },
     needs: watch || queue ? "create-stream, list-streams, check-tail" : "create-stream",
   });
   if ((watch && !created.watch) || (queue && !created.queue)) {

@@ -8,6 +8,7 @@ import { button, field, input, select } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { fill, h } from "../ui/dom.js";
 import { listing } from "../ui/listing.js";
+import { permitted } from "../ui/permitted.js";
 import { toast } from "../ui/toast.js";
 import { resourceColumns } from "./columns.js";
 import { firstCommands } from "./first-commands.js";
@@ -64,6 +65,7 @@ export function basinsPage(view) {
     byName: ["Open", (name) => go(link(name))],
     byNameInOutage: "A basin can be available even when the list is not.",
   });
-  const actions = button("New basin", () => createDialog(view.signal), { kind: "primary", icon: "plus" });
+  const create = button("New basin", () => createDialog(view.signal), { kind: "primary", icon: "plus" });
+  const actions = permitted({}, "create-basin", create);
   return page({ title: "Basins", about: "A basin is a namespace for streams.", actions }, basins.element);
 }

@@ -13,6 +13,7 @@ import { h } from "../ui/dom.js";
 import { icon } from "../ui/icons.js";
 import { listing } from "../ui/listing.js";
 import { notice } from "../ui/notice.js";
+import { permitted } from "../ui/permitted.js";
 import { toast } from "../ui/toast.js";
 
 /** @param {NameSet} set */
@@ -97,14 +98,20 @@ export function tokensPage(view) {
       ["Expires", expiry],
       [
         "Action",
-        (info) => button("Revoke", () => revoke(info.id, info), { kind: "small risky", label: `Revoke ${info.id}` }),
+        (info) =>
+          permitted(
+            {},
+            "revoke-access-token",
+            button("Revoke", () => revoke(info.id, info), { kind: "small risky", label: `Revoke ${info.id}` }),
+          ),
         "number",
       ],
     ],
     none: () => empty("No tokens yet", "Issue one for each application, with only the access it needs."),
     byName: ["Revoke", revoke],
   });
-  const actions = h("a", { class: "button primary", href: href("tokens", "new") }, icon("plus"), "New token");
+  const issue = h("a", { class: "button primary", href: href("tokens", "new") }, icon("plus"), "New token");
+  const actions = permitted({}, "issue-access-token", issue);
   return page(
     { title: "Tokens", about: "A token grants operations on a set of basins and streams.", actions },
     !token() &&

@@ -3,6 +3,7 @@ import { expect, test, uniqueName } from "./support.js";
 
 test("a token that can only read opens its stream by name, and each refusal is explained", async ({
   ui,
+  page,
   cluster,
   stream,
 }) => {
@@ -13,19 +14,20 @@ test("a token that can only read opens its stream by name, and each refusal is e
     ["stream", "events"],
   ]) {
     await expect(ui.alert).toContainText(`This needs list-${noun}s`);
+    await expect(ui.actions).toHaveCount(0);
     await ui.field(`Name of the ${noun}`).fill(name);
     await ui.button("Open").click();
   }
   await expect(ui.bodies).toHaveText(["mine"]);
-  for (const [action, needs, left] of [
-    ["Fence", "append, fence", ["Trim", "Append"]],
-    ["Append", "append", []],
-  ]) {
-    await ui.submit(action);
-    await expect(ui.alert).toContainText(`This needs ${needs}`);
+  await expect(ui.actions).toHaveText(["Search", "Export", "Read link"]);
+  await test.step("a node that cannot list permissions teaches them by its refusals", async () => {
+    await page.route("**/v1/permissions?*", (route) => route.abort(), { times: 1 });
+    await page.reload();
+    await ui.submit("Append");
+    await expect(ui.alert).toContainText("This needs append");
     await ui.button("Cancel").click();
-    await expect(ui.actions).toHaveText(["Search", "Export", "Read link", ...left]);
-  }
+    await expect(ui.actions).toHaveText(["Search", "Export", "Read link"]);
+  });
   const refusals = {
     [`${stream.route}-other`]: "read",
     [`${stream.route}/settings`]: "get-stream-config",
@@ -54,9 +56,7 @@ test("the audit basin is offered no writes", async ({ ui, standalone }) => {
   const cell = await standalone({ auth: false, args: ["--audit=audit-log"] });
   await expect(() => cell.api.request("GET", "/v1/streams/events", { basin: "audit-log" })).toPass();
   await ui.open(cell, "basins/audit-log", null);
-  await ui.submit("New stream", { Name: "mine" });
-  await expect(ui.alert).toContainText("read-only");
-  await ui.button("Cancel").click();
+  await ui.link("events").waitFor();
   await expect(ui.actions).toHaveCount(0);
   await ui.link("events").click();
   await expect(ui.actions).toHaveText(["Search", "Export", "Read link"]);

@@ -82,7 +82,7 @@ test("a stream that another writer closes offers no append, also on an earlier p
   stream,
 }) => {
   await stream.append(["0"]);
-  await ui.open(cluster, `${stream.route}?follow=1`, (await stream.token(["read"])).token);
+  await ui.open(cluster, `${stream.route}?follow=1`, (await stream.token(["read", "append", "trim"])).token);
   await expect(ui.live).toHaveText("Live");
   await expect(ui.button("Append")).toBeVisible();
   await stream.append([{ headers: [["", "close"]] }]);

@@ -120,7 +120,7 @@ test("a token that cannot list recognizes watches, queues and missing streams", 
   const basin = await api.createBasin({ create_stream_on_read: true });
   for (const kind of ["watch", "queue"])
     await api.request("POST", "/v1/streams", { basin, body: { stream: kind, [kind]: { prefix: "s/" } } });
-  const ops = ["read", "append"];
+  const ops = ["read", "append", "fence", "trim"];
   const { token } = await api.issueToken({ basins: { exact: basin }, streams: { prefix: "" }, ops });
   await ui.open(cluster, streamRoute(basin, "watch"), token);
   await expect(ui.actions).toHaveText(READING);
