@@ -47,7 +47,7 @@ pub use queue::{
     ListQueuedResponse, QueueCounts, QueueSpec, QueueStatus, QueuedStream, RefusedSeek, SeekRefusal,
     SeekRequest, SeekResponse, SeekTarget,
 };
-pub use read::{ReadBatch, SequencedRecord, write_claimed, write_read_batch};
+pub use read::{ReadBatch, SequencedRecord, first_binary_record, write_claimed, write_read_batch};
 pub use resource::{
     BasinInfo, CreateBasinRequest, CreateStreamRequest, DurableInfo, EnsureBasinRequest, ListBasinsResponse,
     ListStreamsResponse, LocationInfo, State, StreamInfo, StreamSummary,

@@ -74,23 +74,49 @@ fn write_records(out: &mut Vec<u8>, part: &[u8], first: &mut bool, format: Forma
 }
 
 fn write_headers(out: &mut Vec<u8>, part: &[u8], fields: &RecordFields, format: Format) {
+    for (index, [name, value]) in headers(part, fields).enumerate() {
+        out.extend_from_slice(if index == 0 { b"[" } else { b",[" });
+        format.write(out, name);
+        out.push(b',');
+        format.write(out, value);
+        out.push(b']');
+    }
+}
+
+/// The names and values of a record's headers.
+fn headers<'a>(part: &'a [u8], fields: &RecordFields) -> impl Iterator<Item = [&'a [u8]; 2]> + use<'a> {
     const SCANNED: &str = "the scanner read it";
     const HEADERS_FIELD: u32 = 3;
     let mut reader = Reader::within(part, fields.headers.clone());
-    let mut first = true;
-    while !reader.is_empty() {
-        let (field, wire) = reader.key().expect(SCANNED);
-        if field != HEADERS_FIELD {
+    std::iter::from_fn(move || {
+        while !reader.is_empty() {
+            let (field, wire) = reader.key().expect(SCANNED);
+            if field == HEADERS_FIELD {
+                let (header, _) = wire::header_fields(part, reader.bytes().expect(SCANNED)).expect(SCANNED);
+                return Some([&part[header.name], &part[header.value]]);
+            }
             reader.skip(field, wire, wire::DEPTH_MAX).expect(SCANNED);
-            continue;
         }
-        let (header, _) = wire::header_fields(part, reader.bytes().expect(SCANNED)).expect(SCANNED);
-        out.extend_from_slice(if std::mem::take(&mut first) { b"[" } else { b",[" });
-        format.write(out, &part[header.name]);
-        out.push(b',');
-        format.write(out, &part[header.value]);
-        out.push(b']');
+        None
+    })
+}
+
+/// The first record that [`Format::Raw`] would alter, because a header or its body is not UTF-8.
+pub fn first_binary_record<'a>(
+    encoded: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<Option<SeqNum>, ScanError> {
+    for part in encoded {
+        let mut records = RecordScanner::new(part);
+        while let Some((span, fields)) = records.next_fields().transpose()? {
+            let mut texts = headers(part, &fields)
+                .flatten()
+                .chain([&part[fields.body.clone()]]);
+            if texts.any(|text| str::from_utf8(text).is_err()) {
+                return Ok(Some(span.seq_num));
+            }
+        }
     }
+    Ok(None)
 }
 
 fn write_json(out: &mut Vec<u8>, value: &impl Serialize) {

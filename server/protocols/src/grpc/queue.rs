@@ -51,6 +51,7 @@ async fn claim(mut request: Request) -> Reply {
         lease_secs: request.lease_secs,
         count: request.count,
         rendering: Rendering::Protobuf,
+        requires_text: false,
     };
     let Some(Job {
         claimed,

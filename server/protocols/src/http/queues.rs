@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use millrace_api::json::{self, ClaimRequest};
+use millrace_api::json::{self, ClaimRequest, Format};
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::queues::{ClaimOptions, Job};
 
@@ -40,6 +40,7 @@ pub(super) async fn claim(
         lease_secs: request.lease_secs,
         count: request.count,
         rendering: Rendering::Json,
+        requires_text: format == Format::Raw,
     };
     let Some(Job {
         claimed,

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{Claimed, Lease};
+use millrace_api::json::{Claimed, Lease, first_binary_record};
 use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX};
 use millrace_api::name::StreamName;
+use millrace_api::position::SeqNum;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
 use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
@@ -29,6 +30,8 @@ pub struct ClaimOptions {
     pub lease_secs: Option<u32>,
     pub count: Option<u32>,
     pub rendering: Rendering,
+    /// The response can carry only UTF-8. Any other record fails its stream, so that no worker acknowledges an altered one.
+    pub requires_text: bool,
 }
 
 impl ClaimOptions {
@@ -160,6 +163,13 @@ impl Queue<'_> {
                 match reader.job(count).await {
                     // The first records may be intact.
                     Err(error) if is_damage(&error) && count > 1 => count = 1,
+                    Ok((job, tail)) if options.requires_text => {
+                        match first_binary_record(job.parts.iter().map(|part| &part[..]))? {
+                            None => return Ok((job, tail)),
+                            Some(_) if count > 1 => count = 1,
+                            Some(seq_num) => return Err(not_text(seq_num)),
+                        }
+                    }
                     read => return read,
                 }
             }
@@ -231,7 +241,7 @@ impl Queue<'_> {
                     .end(grant, failure(lease, "the stream is deleted", None))
                     .await;
             }
-            // Damaged records, or a missing or wrong key.
+            // Damaged records, a missing or wrong key, or the wrong format.
             (Some(ErrorCode::Storage | ErrorCode::BadHeader | ErrorCode::DecryptionFailed), None) => {
                 failure(lease, &error.to_string(), None)
             }
@@ -259,6 +269,11 @@ impl Queue<'_> {
 
 fn is_damage(error: &ServiceError) -> bool {
     error.code() == Some(ErrorCode::Storage) && error.retry_after().is_none()
+}
+
+fn not_text(seq_num: SeqNum) -> ServiceError {
+    let message = format!("record {seq_num} is not UTF-8; claim with the header `s2-format: base64`");
+    ServiceError::new(ErrorCode::BadHeader, message)
 }
 
 fn naming(stream: &StreamName, error: ServiceError) -> ServiceError {

@@ -337,6 +337,36 @@ async fn a_client_that_leaves_keeps_no_lease_and_a_deletion_ends_a_waiting_claim
 }
 
 #[tokio::test]
+async fn a_claim_for_text_stops_at_a_binary_record() {
+    for binary in [json!({"body": "//4="}), json!({"headers": [["YQ==", "//4="]]})] {
+        let (_node, api) = queued().await;
+        let in_base64 = async |path: &str, body: Value| {
+            let request = api.request(Method::POST, path).json(&body);
+            Reply::of(request.header("s2-format", "base64"))
+                .await
+                .expect(200)
+                .json()
+        };
+        append(&api, "s1", &["é"]).await;
+        in_base64("/streams/s1/records", json!({"records": [binary]})).await;
+        let job = claim(&api, json!({})).await;
+        assert_eq!(bodies(&job), ["é"]);
+        ack(&api, &job).await;
+        let refused = api.post("/streams/q/claim", json!({})).await.expect(400).json();
+        let message = refused["message"].as_str().unwrap();
+        assert!(
+            message.contains("record 1") && message.contains("s2-format"),
+            "{message}"
+        );
+        let record = &in_base64("/streams/q/claim", json!({})).await["records"][0];
+        assert_eq!(
+            (&record["body"], &record["headers"]),
+            (&binary["body"], &binary["headers"])
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_claim_without_the_key_fails_its_stream_and_names_it() {
     let api = Api::with_config(json!({"stream_cipher": "aegis-256", "create_stream_on_append": true})).await;
     create(&api, "q", json!({"prefix": "s"})).await.expect(201);

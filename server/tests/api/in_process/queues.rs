@@ -43,6 +43,7 @@ pub async fn claim(node: &Running) -> Claimed {
         lease_secs: Some(3600),
         count: None,
         rendering: Rendering::Json,
+        requires_text: false,
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.unwrap().expect("a job").claimed
@@ -118,6 +119,7 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
         lease_secs: Some(lease_secs),
         count: None,
         rendering: Rendering::Json,
+        requires_text: false,
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.ok().flatten().map(|it| it.claimed)
