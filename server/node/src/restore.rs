@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use millrace_api::id::NodeId;
+use millrace_api::name::StreamName;
+use millrace_api::position::SeqNum;
 use millrace_metadata::id::{ClusterId, DirectoryId};
 use millrace_metadata::record::Security;
 use millrace_metadata::state::table::SecurityTable;
@@ -36,6 +38,8 @@ pub struct Restored {
     pub is_detached: bool,
     /// What was done with the backup's access tokens; `None` if none were to be restored.
     pub tokens: Option<Tokens>,
+    /// For one stream: the queues that had not handled all its records, with their positions.
+    pub unhandled: Vec<(StreamName, SeqNum)>,
 }
 
 /// Verifies the backup, then writes it to the empty stores and data directory of `config`. A node started with the same
@@ -84,6 +88,7 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         is_detached: filled.rows.reader().account()?.is_some(),
         gaps: filled.gaps,
         tokens: filled.tokens,
+        unhandled: filled.unhandled,
     })
 }
 

@@ -338,8 +338,15 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
     let node = Node::local(scratch.path(), "node").with(["--deletion-grace=100ms"]);
     let server = node.start().await?;
     let (api, basin) = (server.api().in_basin(BASINS[0]), BASINS[0]);
-    api.write("deleted").await?;
     api.append("sibling", "before").await?;
+    let queue = json!({"stream": "jobs", "queue": {"prefix": "s"}});
+    answer(
+        Caller(&server, "any")
+            .request(Method::POST, basin, "streams")
+            .json(&queue),
+    )
+    .await?;
+    api.write("deleted").await?;
     let chats = server.api();
     chats.create_basin().await?;
     let mut chat = Chat::write(&chats).await;
@@ -387,12 +394,15 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
         server.url(),
         "--finish",
         "--quiet-for=0s",
-        "--exclude",
-        "wanted-basin/sibling",
+        "--exclude=wanted-basin/sibling",
+        "--exclude=wanted-basin/jobs",
     ];
     for command in [restore("wanted-basin/s"), copy] {
         answer(caller.request(Method::DELETE, basin, "streams/s")).await?;
-        assert_eq!(succeed(&command).await["records"], 1);
+        let ran = run(&command).await.assert_ok();
+        assert_eq!(ran.json()["records"], 1);
+        let names_queue = ran.says("seek wanted-basin/jobs s --to 0");
+        assert_eq!(names_queue, command[0] == "restore", "{ran:?}");
         run(&restore("wanted-basin/s"))
             .await
             .assert_fails("restored earlier");

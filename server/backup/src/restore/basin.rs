@@ -11,17 +11,20 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::Expiry;
 use millrace_api::id::StreamId;
 use millrace_api::json::Rfc3339;
-use millrace_api::name::BasinName;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::position::SeqNum;
 use millrace_api::segment::{SegmentObjectId, SegmentRow};
 use millrace_metadata::apply::queue::copy_queue;
 use millrace_metadata::command::PackChain;
 use millrace_metadata::error::StoreError;
-use millrace_metadata::query::{BasinRecord, ChainLink, ManifestRecord, StreamEntry, StreamRecord};
+use millrace_metadata::query::{BasinRecord, ChainLink, ManifestRecord, StreamEntry, StreamRecord, View};
 use millrace_metadata::record::Security;
+use millrace_metadata::record::queue::RowState;
 use millrace_metadata::record::segment::{ChainRow, SegmentObjectRow};
 use millrace_metadata::state::table::{
-    AppliedTable, BasinIds, Basins, Channels, ProducerChanges, ReadTable, SecurityTable, SegmentObjects,
-    Segments, StreamCounts, StreamNames, StreamProducers, Streams, Table, TrimmedStreams, VersionTable,
+    AppliedTable, BasinIds, Basins, Channels, ProducerChanges, QueueRows, ReadTable, SecurityTable,
+    SegmentObjects, Segments, StreamCounts, StreamNames, StreamProducers, Streams, Table, TrimmedStreams,
+    VersionTable,
 };
 use millrace_metadata::state::txn::Txn;
 use millrace_raft::offline::Draft as Rows;
@@ -79,6 +82,30 @@ pub async fn select(
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// The queues that had not handled all records of a stream, with their positions in it.
+pub fn unhandled(
+    rows: &Rows,
+    basin: &BasinName,
+    name: &StreamName,
+) -> Result<Vec<(StreamName, SeqNum)>, StoreError> {
+    let Some(basin) = rows.row::<Basins>(basin)? else {
+        return Ok(Vec::new());
+    };
+    let Some(stream) = rows.row::<StreamNames>(&(basin.id, name.clone()))? else {
+        return Ok(Vec::new());
+    };
+    let mut found = Vec::new();
+    for (queue, _) in View::new(rows).queues_of(basin.id, name)? {
+        if let Some(row) = rows.row::<QueueRows>(&(queue, stream.id))?
+            && row.state != RowState::Ahead
+            && let Some(queue) = rows.row::<Streams>(&queue)?
+        {
+            found.push((queue.name, row.next));
+        }
+    }
+    Ok(found)
 }
 
 fn stream_of(all: &Contents, entry: &StreamEntry) -> Result<StreamRecord, StoreError> {

@@ -22,6 +22,7 @@ mod tokens;
 use std::path::Path;
 
 use millrace_api::name::{BasinName, StreamName};
+use millrace_api::position::SeqNum;
 use millrace_metadata::record::Security;
 use millrace_raft::offline::Draft as Rows;
 use millrace_server_maintenance::verify::Promise;
@@ -86,6 +87,7 @@ pub struct Plan<'a> {
     objects: Vec<ObjectRef>,
     security: Security,
     tokens: Option<Tokens>,
+    unhandled: Vec<(StreamName, SeqNum)>,
 }
 
 /// A cell whose stores are filled. It exists once its rows are written.
@@ -102,6 +104,8 @@ pub struct Filled {
     pub security: Security,
     /// What was done with the backup's access tokens; `None` if none were to be restored.
     pub tokens: Option<Tokens>,
+    /// For one stream: the queues that had not handled all its records, with their positions.
+    pub unhandled: Vec<(StreamName, SeqNum)>,
 }
 
 impl Request<'_> {
@@ -141,6 +145,10 @@ impl<'a> Plan<'a> {
                     .at_once(|state| state.has_had_root_token())?,
                 ..Security::default()
             },
+        };
+        let unhandled = match request.scope.basin.zip(request.scope.stream) {
+            Some((basin, stream)) => basin::unhandled(&contents.rows, basin, stream)?,
+            None => Vec::new(),
         };
         if let Some(name) = request.scope.basin {
             contents.rows =
@@ -185,6 +193,7 @@ impl<'a> Plan<'a> {
             objects,
             security,
             tokens,
+            unhandled,
         })
     }
 
@@ -221,6 +230,7 @@ impl<'a> Plan<'a> {
             gaps,
             security: self.security,
             tokens: self.tokens,
+            unhandled: self.unhandled,
             expired_streams,
             rows: self.contents.rows,
             stores,

@@ -14,7 +14,7 @@ use millrace_copy::{CopyArgs, Name, Target};
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::Node;
-use millrace_server_node::restore::{Request, Scope, restore};
+use millrace_server_node::restore::{Request, Restored, Scope, restore};
 use millrace_server_stores::redacted;
 use url::Url;
 
@@ -22,6 +22,7 @@ use super::{RestoreArgs, show};
 use crate::admin::backup::console::{Console, Scratch, until_interrupted};
 use crate::admin::backup::{choose, open};
 use crate::output;
+use crate::shell::quoted;
 
 #[derive(Args)]
 pub struct StreamArgs {
@@ -84,7 +85,7 @@ pub async fn run(args: &RestoreArgs, env: Env) -> anyhow::Result<()> {
         new_name: Some(&new_name),
         ..Scope::default()
     };
-    let node = until_interrupted(
+    let (node, restored) = until_interrupted(
         serve(args, scope, scratch.path(), &token, env),
         "nothing was changed",
     )
@@ -106,7 +107,16 @@ pub async fn run(args: &RestoreArgs, env: Env) -> anyhow::Result<()> {
     };
     let copied = millrace_copy::run(copy, console).await;
     node.run(async {}).await;
-    copied
+    copied?;
+    // Only the operator knows whether workers have handled them since the backup.
+    for (queue, next) in restored.unhandled.iter().filter(|_| own.new_name.is_none()) {
+        let (queue, stream) = (quoted(&format!("{basin}/{queue}")), quoted(stream));
+        output::note(&format!(
+            "millrace: warning: in the backup, queue {queue} had not handled this stream from record {next} on. It \
+             delivers only new records; to deliver those too, run: millrace seek {queue} {stream} --to {next}\n"
+        ));
+    }
+    Ok(())
 }
 
 async fn serve(
@@ -115,7 +125,7 @@ async fn serve(
     scratch: &Path,
     token: &str,
     env: Env,
-) -> anyhow::Result<Node> {
+) -> anyhow::Result<(Node, Restored)> {
     let (from, console) = (redacted(&args.target.from), Console::new(args.target.json));
     let archive = open(&args.target.from, &env).with_context(|| from.clone())?;
     let manifest = choose(&archive, args.at, &console, &env).await.context(from)?;
@@ -141,8 +151,7 @@ async fn serve(
         scratch: Some(scratch),
         report: &|step| show(&console, step),
     };
-    restore(&config, &env, request).await?;
-    Node::start(config, env)
-        .await
-        .context("failed to open the restored stream")
+    let restored = restore(&config, &env, request).await?;
+    let node = Node::start(config, env).await;
+    Ok((node.context("failed to open the restored stream")?, restored))
 }
