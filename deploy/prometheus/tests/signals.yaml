@@ -169,6 +169,17 @@ tests:
           - {labels: '{alertname="MillraceStreamIndexWrong",severity="warning",job="millrace",instance="a"}', value: 1}
       - {expr: *firing, eval_time: 70m}
 
+  - name: lost chunks alert from the first scrape
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'millrace_wal_chunks_lost_total{job="millrace",instance="a",class="standard"}', values: 3x10}
+      - {series: 'millrace_wal_chunks_lost_total{job="millrace",instance="b",class="standard"}', values: 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MillraceChunksLost",severity="critical",job="millrace",instance="a"}', value: 1}]
+
   - name: skipped records alert once for a cluster
     interval: 1m
     input_series:

@@ -124,6 +124,15 @@ groups:
           description: Run "millrace storage verify".
           runbook: docs/operate/failures-and-backup.md#verify-stored-data
 
+      - alert: MillraceChunksLost
+        # Not an increase, because a standalone node counts the loss before its first scrape.
+        expr: sum without (class) (millrace_wal_chunks_lost_total{job=~".*millrace.*"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A takeover on {{ $labels.instance }} dropped acknowledged records, because the store had lost a chunk
+          description: The node's log names the chunk. The alert ends when the node restarts.
+          runbook: docs/operate/failures-and-backup.md#damaged-or-missing-chunks
+
       - alert: MillraceStreamIndexWrong
         expr: increase(millrace_stream_index_mismatches_total{job=~".*millrace.*"}[1h]) > 0
         labels: {severity: warning}
