@@ -290,7 +290,7 @@ struct RunArgs {
 
     /// The version that the cluster has from beginning to end [default: drawn from the seed; the newest if the faults are
     /// given]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(2..=5))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(2..=6))]
     cluster_version: Option<u32>,
 
     /// Nodes of the cluster, or machines for the processes of a standalone node
