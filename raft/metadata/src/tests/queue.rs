@@ -645,7 +645,7 @@ fn only_reused_sequence_numbers_get_another_tag() {
         assert_eq!(tags(&model), [first; 5]);
         for (tail, random) in [(3, 70), (5, 80)] {
             edit(&mut model, |txn| {
-                renew_tags(txn, StreamId(stream), tail, random).unwrap()
+                renew_tags(txn, StreamId(stream), tail, random).unwrap();
             });
         }
         assert_eq!(tags(&model), [first, first, 71, 71, 81]);

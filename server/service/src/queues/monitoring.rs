@@ -70,7 +70,7 @@ pub(super) async fn warn_of_skipped(meta: &Meta) {
         match meta.state().at_once(|view| warn_if_above(view, known)) {
             Ok(skipped) => known = Some(skipped),
             Err(error) => {
-                tracing::error!(%error, "failed to read the count of records that queues have skipped")
+                tracing::error!(%error, "failed to read the count of records that queues have skipped");
             }
         }
         sleep(WARNING_INTERVAL).await;

@@ -145,7 +145,7 @@ async fn removed_records_are_counted_but_removed_commands_are_not() {
     // The commands are found in the metadata after a flush, and otherwise by a read.
     for flushes in [false, true] {
         let node = TestNode::start(|it| {
-            it.flush_interval = Some(Duration::from_millis(if flushes { 50 } else { 3_600_000 }))
+            it.flush_interval = Some(Duration::from_millis(if flushes { 50 } else { 3_600_000 }));
         });
         let api = Api::on(&node).await;
         create(&api, "q", json!({"prefix": "s"})).await.expect(201);

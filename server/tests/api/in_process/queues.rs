@@ -150,7 +150,7 @@ async fn a_claim_that_does_not_wait_finds_all_work() {
     }
     // Passing over these takes longer than a claim may.
     for number in 0..150 {
-        let name = stream(&format!("commands-{number}"));
+        let name = stream(format!("commands-{number}"));
         node.create(&name).await.unwrap();
         node.trim(&name, 0).await;
     }

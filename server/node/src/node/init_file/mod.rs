@@ -172,7 +172,10 @@ mod tests {
         }
         let null = read("a.json", format!(r#"{{"basins": [{name}, "config": null}}]}}"#));
         assert_eq!(null.unwrap().basins[0].config, None);
-        let nothing = Declaration { basins: Vec::new() };
+        let nothing = Declaration {
+            basins: Vec::new(),
+            keeps_records: false,
+        };
         assert_eq!(read("a.json", r#"{"basins": null}"#), Ok(nothing));
         assert!(read("a.json", format!(r#"{{"basins": [{name}, "streams": null}}]}}"#)).is_ok());
     }
