@@ -73,7 +73,11 @@ fn existing(txn: &mut Txn<'_>, c: &CreateBasin, mut basin: BasinRecord) -> Outco
             if c.location.is_some() && c.location != basin.location {
                 return Err(Refused::Invalid("the location of a basin cannot be changed".into()).into());
             }
-            let config = basin.ensured_config(c.config, txn.version()?);
+            let config = if txn.version()?.has(Feature::KeptBasinSettings) {
+                basin.ensured_config(c.config)
+            } else {
+                c.config
+            };
             if basin.class_name == c.class_name && is_as_asked(txn, &basin.config, &config)? {
                 return answer(Did::Noop, basin);
             }

@@ -8,12 +8,10 @@ use crate::version::{Feature, Version};
 
 impl BasinRecord {
     /// Its configuration after it is ensured with `asked`.
-    pub fn ensured_config(&self, mut asked: BasinConfig, version: Version) -> BasinConfig {
-        if version.has(Feature::KeptBasinSettings) {
-            let retention = &mut asked.default_stream_config.retention;
-            *retention = retention.or(self.config.default_stream_config.retention);
-            asked.stream_cipher = asked.stream_cipher.or(self.config.stream_cipher);
-        }
+    pub fn ensured_config(&self, mut asked: BasinConfig) -> BasinConfig {
+        let retention = &mut asked.default_stream_config.retention;
+        *retention = retention.or(self.config.default_stream_config.retention);
+        asked.stream_cipher = asked.stream_cipher.or(self.config.stream_cipher);
         asked
     }
 }

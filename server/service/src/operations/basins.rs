@@ -10,6 +10,7 @@ use millrace_api::name::{BasinName, LocationName, RequestToken};
 use millrace_metadata::command::{self, CreateBasinBy, CreateMode, DeleteBasin, ReconfigureBasin};
 use millrace_metadata::query::BasinRecord;
 use millrace_metadata::record::account::DirectoryEntry;
+use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitKey;
 use millrace_server_base::usage::counter::Counter;
@@ -98,8 +99,16 @@ impl Frontend {
         &self,
         ctx: &RequestContext,
         name: BasinName,
-        request: CreateBasin,
+        mut request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        // With that feature the group keeps them. Filling them in here can undo a simultaneous reconfiguration.
+        if !self.metadata.has_feature(Feature::KeptBasinSettings).await? {
+            match self.metadata.basin(&name) {
+                Ok(basin) => request.config.config = basin.ensured_config(request.config.config),
+                Err(error) if error.code() == Some(ErrorCode::BasinNotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
         self.provision_basin(ctx, name, request, CreateMode::Ensure).await
     }
 

@@ -141,6 +141,8 @@ async fn an_omitted_field_deletes_nothing_even_before_an_upgrade_is_finalized() 
         let after =
             |secs: u64| json!({"retention_policy": {"age": secs}, "delete_on_empty": {"min_age_secs": secs}});
         let api = api.new_basin(basin(false, false, after(900))).await;
+        let deleting = json!({"delete_on_empty": {"min_age_secs": 900}});
+        api.ok(EnsureBasin(basin(false, false, deleting))).await;
         let kept = json!({"retention_policy": {"infinite": {}}, "delete_on_empty": {"min_age_secs": 0}});
         let mut first = kept.clone();
         first["timestamping"] = json!({"mode": "arrival"});

@@ -23,9 +23,7 @@ impl Declaration {
             let of_new_streams = |defaults: &StreamConfig| StreamConfig::default().resolve(defaults);
             let (mut defaults, mut is_skipped) = (existing.config.default_stream_config, false);
             if let Some(declared) = &basin.config {
-                let declared = existing
-                    .ensured_config(declared.config, state.version()?)
-                    .default_stream_config;
+                let declared = existing.ensured_config(declared.config).default_stream_config;
                 if deletes_earlier(&of_new_streams(&declared), &of_new_streams(&defaults)) {
                     warn(&basin.name);
                     (basin.config, is_skipped) = (None, true);
