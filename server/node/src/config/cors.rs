@@ -28,7 +28,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
 }
 
 impl NodeConfig {
-    /// The host names that the node answers under on loopback, while it requires no tokens. `None` for all. With TLS,
+    /// The host names that the node answers under, while it requires no tokens. `None` for all. With TLS,
     /// browsers refuse a name that the certificate does not have.
     pub(crate) fn local_hosts(&self) -> Option<LocalHosts> {
         let origins = match &self.cors.origins {
@@ -38,7 +38,11 @@ impl NodeConfig {
         };
         let host =
             |origin: &HeaderValue| Some(Url::parse(origin.to_str().ok()?).ok()?.host_str()?.to_owned());
-        let domains = origins.iter().filter_map(host).chain(["localhost".to_owned()]);
+        // No web site has a name under `internal`, where containers find their host.
+        let domains = origins
+            .iter()
+            .filter_map(host)
+            .chain(["localhost", "internal"].map(str::to_owned));
         (self.tls == TlsConfig::Off).then(|| LocalHosts {
             domains: domains.chain(self.basin_domain.clone()).collect(),
             listens_on_loopback: self.http_addr.ip().to_canonical().is_loopback(),

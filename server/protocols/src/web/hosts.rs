@@ -1,17 +1,17 @@
 //! Protection against DNS rebinding. A web page can point its own name at 127.0.0.1, and is then of the node's own origin.
-//! So on loopback, a node without tokens answers only under names that are known to be its own.
+//! So a node without tokens answers loopback clients and browsers only under names that are known to be its own.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use axum::http::Request;
-use axum::http::header::HOST;
+use axum::http::header::{HOST, ORIGIN, USER_AGENT};
+use axum::http::{HeaderValue, Request};
 use millrace_server_service::context::RequestContext;
 
 #[derive(Debug, Clone)]
 pub struct LocalHosts {
     /// Names below them count too.
     pub domains: Vec<String>,
-    /// Otherwise only requests from this machine are checked, since other machines know the node by any name.
+    /// Otherwise programs on other machines are not checked, since they know the node by any name.
     pub listens_on_loopback: bool,
 }
 
@@ -23,9 +23,18 @@ impl LocalHosts {
             let ip = client.map(|it| it.ip().to_canonical());
             ip.is_some_and(|ip| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST)
         };
-        !(self.listens_on_loopback || is_from_here())
+        !(self.listens_on_loopback || is_from_here() || may_be_rebound(request))
             || of(request).is_none_or(|it| is_local(it, &self.domains))
     }
+}
+
+/// Whether a browser has sent it to a plain HTTP URL. It can arrive from any address, such as that of a container's gateway.
+fn may_be_rebound<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    let is_browser = |agent: &HeaderValue| agent.as_bytes().starts_with(b"Mozilla/");
+    (headers.contains_key(ORIGIN) || headers.get(USER_AGENT).is_some_and(is_browser))
+        // Browsers send this only to HTTPS and loopback URLs, which cannot be rebound.
+        && !headers.contains_key("sec-fetch-site")
 }
 
 /// The host and port that the request was sent to. Empty if they are not ASCII.
@@ -64,6 +73,32 @@ fn is_local(authority: &str, domains: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn from_other_machines_only_browsers_without_tls_need_a_known_host() {
+        let hosts = LocalHosts {
+            domains: Vec::new(),
+            listens_on_loopback: false,
+        };
+        let (browser, origin) = (("user-agent", "Mozilla/5.0"), ("origin", "http://site.example"));
+        for (host, headers, is_admitted) in [
+            ("site.example", &[("user-agent", "curl/8")][..], true),
+            ("site.example", &[browser], false),
+            ("site.example", &[origin], false),
+            ("site.example", &[browser, ("sec-fetch-site", "none")], true),
+            ("10.0.0.1", &[browser], true),
+        ] {
+            let mut request = Request::get("/").header(HOST, host);
+            for (name, value) in headers {
+                request = request.header(*name, *value);
+            }
+            assert_eq!(
+                hosts.admit(&request.body(()).unwrap()),
+                is_admitted,
+                "{host} {headers:?}"
+            );
+        }
+    }
 
     #[test]
     fn only_addresses_and_known_domains_are_local() {

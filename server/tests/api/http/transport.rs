@@ -434,6 +434,7 @@ async fn a_node_without_tokens_answers_only_under_its_own_names() {
     for (host, path, status) in [
         ("localhost:1", "/v1/basins", 200),
         ("app.example", "/v1/basins", 200),
+        ("host.docker.internal:8080", "/v1/basins", 200),
         ("rebound.example", "/v1/basins", 403),
         ("rebound.example", "/metrics", 403),
         ("rebound.example", "/readyz", 200),
