@@ -34,8 +34,6 @@ use crate::web::client_close::ClientClose;
 use crate::web::failure::Failure;
 use crate::web::reply;
 
-/// How long [`measure`] may delay the headers. Clients and proxies wait for them for 30 to 60 seconds.
-const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A response up to this length is kept while it is measured, if memory is to spare.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 /// How long a long poll goes on after its client has closed its side. It counts as a session meanwhile.
@@ -144,9 +142,9 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
     }
     let mut gzip = None;
     if may_hide_a_cut(&request.parts, content.is_json) {
-        let measured = measure(access, &mut reader, &mut content, std::mem::take(&mut first));
-        match timeout(MEASURE_TIMEOUT, measured).await.ok().transpose()? {
-            Some(Measured::Whole(whole, lease)) => {
+        // However long this takes: a timeout is visible to the client, and a cut may not be.
+        match measure(access, &mut reader, &mut content, std::mem::take(&mut first)).await? {
+            Measured::Whole(whole, lease) => {
                 let mut body = [encode_whole(request, &reader, &mut response, whole).into()];
                 Held::until_sent(lease, &mut body);
                 let [body] = body;
@@ -154,8 +152,7 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
                 return Ok(response);
             }
             // Its compressed length would depend on where the pages of the second reading end.
-            Some(Measured::Length(len)) => set(&mut response, header::CONTENT_LENGTH, len),
-            None => {}
+            Measured::Length(len) => set(&mut response, header::CONTENT_LENGTH, len),
         }
         reader.rewind();
         content = Content::of(&reader);
