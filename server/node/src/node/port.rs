@@ -52,7 +52,7 @@ impl Port {
             sleep(PAUSE).await;
         };
         let (hold, counted) = (
-            Hold::new(HOLD_TIME, config.memory.clients.requests / 4),
+            Hold::new(HOLD_TIME, config.memory.clients.requests / 2),
             Some(traffic.clone()),
         );
         let http = listener
