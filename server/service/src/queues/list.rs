@@ -161,13 +161,16 @@ impl Queue<'_> {
             tag_text(record.identity().tag),
         );
         let view = Watches::of(self.frontend).view_by(&record, deadline).await;
-        let tail = view.map_or(record.tail, |it| it.tail).seq_num.max(row.next);
+        let tail = view
+            .map_or(record.tail, |it| it.tail)
+            .seq_num
+            .max(row.first_kept());
         // Its wake-up is on the way.
         let is_waking = row.state == RowState::Ahead && row.next < tail;
         Some(QueuedStream {
             stream,
             tag,
-            next: row.next,
+            next: row.first_kept(),
             tail,
             state: if is_waking {
                 QueueStatus::Ready

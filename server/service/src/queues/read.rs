@@ -40,7 +40,7 @@ impl Reader<'_> {
     pub async fn job(&self, count: u32) -> Result<(Job, SeqNum), ServiceError> {
         let row = self.row()?;
         let is_retrying = row.is_retrying() && !planted(Bug::QueueRetriesWholeJob);
-        let (position, count) = (self.grant.next, if is_retrying { 1 } else { count.into() });
+        let (position, mut count) = (self.grant.next, if is_retrying { 1 } else { u64::from(count) });
         let (mut first, mut memory) = (position, self.memory());
         let (batch, view) = loop {
             let tag_end = self.stream.job_tag(first).through;
@@ -50,16 +50,18 @@ impl Reader<'_> {
                 0 => first.max(view.trim),
                 count => batch.end_seq() - count as u64,
             };
+            let tag_end = self.stream.job_tag(first).through;
             // Behind removed records, the batch may have reached another tag.
-            if batch.count == 0 || batch.end_seq() <= self.stream.job_tag(first).through {
-                break (batch, view);
+            if batch.count > 0 && batch.end_seq() > tag_end {
+                continue;
             }
-        };
-        // The position has to reach a record before it fails, so that the stream is parked there.
-        let batch = if is_retrying && first > position {
-            RecordBatch::default()
-        } else {
-            batch
+            // A job that reports removed records goes to the worker, which may fail it for having only commands.
+            let may_grow = batch.count as u64 == count && batch.end_seq() < tag_end.min(view.tail.seq_num);
+            if is_retrying && first > position && may_grow && without_commands(&batch.parts)?.is_empty() {
+                count += 1;
+                continue;
+            }
+            break (batch, view);
         };
         self.queue.ctx.exchange.read(batch.metered_bytes);
         let next = first + batch.count as u64;

@@ -120,7 +120,7 @@ impl Queue<'_> {
         let Some(stream) = stream else { return Ok(None) };
         let next = self.frontend.meta.state().at_once(|view| {
             Ok::<_, StoreError>(match view.queue_row(self.record.id, stream.id)? {
-                Some(row) => Some(row.next),
+                Some(row) => Some(row.first_kept()),
                 None => view.stream_by_id(stream.id)?.map(|it| it.tail.seq_num),
             })
         });

@@ -229,6 +229,23 @@ async fn a_stream_is_parked_at_its_bad_record_and_a_conditional_seek_skips_only_
 }
 
 #[tokio::test]
+async fn a_retry_behind_removed_records_has_a_record_and_is_parked_there() {
+    let (_node, api) = queued().await;
+    let fail = async |job: Value| {
+        let request = json!({"lease": job["lease"]});
+        api.post("/streams/q/fail", request).await.expect(204);
+    };
+    append(&api, "s1", &["removed"]).await;
+    fail(claim(&api, json!({})).await).await;
+    command(&api, "s1", "trim", "\0\0\0\0\0\0\0\x01").await;
+    append(&api, "s1", &["kept", "later"]).await;
+    let job = claim(&api, json!({})).await;
+    assert_eq!((bodies(&job), &job["skipped"]), (vec!["kept"], &json!(1)));
+    fail(job).await;
+    assert_eq!(listed(&api, "state=parked").await["streams"][0]["next"], 1);
+}
+
+#[tokio::test]
 async fn a_dead_workers_stream_is_ready_and_a_late_one_can_still_acknowledge() {
     let (node, api) = queued().await;
     append(&api, "s1", &["a"]).await;

@@ -277,7 +277,7 @@ impl Step<'_, '_> {
         let (row, flushed) = (self.queue.row(self.txn, stream)?, record.tail.seq_num);
         let old = row.as_ref().map(|it| it.state);
         let mut row = row.unwrap_or(QueueRow::at(flushed, RowState::Ahead));
-        if expected.is_some_and(|it| it != row.next) {
+        if expected.is_some_and(|it| it != row.first_kept()) {
             return Ok(QueueOutcome::PositionChanged);
         }
         if row.state.is_leased_at(self.now_ms) {
