@@ -544,8 +544,8 @@ fn expired_records_are_counted_although_a_dead_worker_has_them() {
 }
 
 #[test]
-fn a_deletion_counts_the_records_that_no_worker_has() {
-    for (lease_ms, expected) in [(None, 6), (Some(0), 6), (Some(4500), 2)] {
+fn a_deletion_counts_the_unacknowledged_records_also_under_a_lease() {
+    for lease_ms in [None, Some(0), Some(4500)] {
         let mut model = queued();
         flush_trimmed(&mut model, 7, &[6], 0);
         lease_ms.and_then(|now_ms| claim(&mut model, now_ms));
@@ -557,7 +557,7 @@ fn a_deletion_counts_the_records_that_no_worker_has() {
                 ..delete_stream(name)
             });
         }
-        assert_eq!(skipped(&model), expected + 1);
+        assert_eq!(skipped(&model), 6 + 1);
     }
 }
 

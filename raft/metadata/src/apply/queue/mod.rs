@@ -92,8 +92,8 @@ fn follow_stream(txn: &mut Txn<'_>, queue: &mut Queue, change: &Change<'_>) -> R
     let Change { old, new, .. } = *change;
     let (stored, flushed) = (queue.row(txn, new.id)?, new.tail.seq_num);
     let mut replacement = match (stored.clone(), new.deletion) {
-        (Some(row), Some(deletion)) if change.counts_removed => {
-            queue.count_deleted(old, row, deletion.at_ms);
+        (Some(row), Some(_)) if change.counts_removed => {
+            queue.count_deleted(old, row);
             None
         }
         (_, Some(_)) => None,

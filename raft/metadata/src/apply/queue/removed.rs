@@ -1,6 +1,6 @@
 //! Counts the records that are removed before a worker has handled them, from cluster version 7.
 //!
-//! Each is counted once, by the entry that first shows its removal, so no worker has to run. A worker may trim or delete
+//! Each is counted once, by the entry that first shows its removal, so no worker has to run. A worker may trim
 //! what it is handling, so its job counts only if it is not acknowledged.
 
 use millrace_api::bug::{Bug, planted};
@@ -17,16 +17,11 @@ impl Queue {
         self.add_skipped(stream, row.count_removed(end));
     }
 
-    /// `stream` is the row from before its deletion at `now_ms`. Its unflushed records count as one, because the metadata
-    /// knows only that they exist.
-    pub fn count_deleted(&mut self, stream: &StreamRecord, mut row: QueueRow, now_ms: u64) {
+    /// `stream` is the row from before its deletion. Its unflushed records count as one, because the metadata knows only
+    /// that they exist. A leased job counts too: it can no longer be acknowledged, and its end is not known.
+    pub fn count_deleted(&mut self, stream: &StreamRecord, mut row: QueueRow) {
         let flushed = stream.tail.seq_num;
-        let has_expired = stream.expires_at_ms().is_some_and(|ms| ms <= now_ms);
-        let count = if row.state.is_leased_at(now_ms) && !has_expired {
-            // The worker learns that its lease is lost.
-            row.removed_end = row.job_end();
-            row.count_removed(flushed)
-        } else if row.next < flushed {
+        let count = if row.next < flushed {
             row.count_removed(flushed)
         } else {
             u64::from(stream.open.is_some() && row.state != RowState::Ahead && row.removed_end <= row.next)
