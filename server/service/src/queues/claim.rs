@@ -166,7 +166,11 @@ impl Queue<'_> {
                     Ok((job, tail)) if options.requires_text => {
                         match first_binary_record(job.parts.iter().map(|part| &part[..]))? {
                             None => return Ok((job, tail)),
-                            Some(_) if count > 1 => count = 1,
+                            // Behind removed records, the job starts later than the position.
+                            Some(seq_num) if count > 1 => match seq_num.saturating_sub(grant.next) {
+                                before if before < count.into() => count = before.max(1) as u32,
+                                _ => count /= 2,
+                            },
                             Some(seq_num) => return Err(not_text(seq_num)),
                         }
                     }

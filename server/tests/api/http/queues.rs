@@ -364,15 +364,15 @@ async fn a_claim_for_text_stops_at_a_binary_record() {
                 .expect(200)
                 .json()
         };
-        append(&api, "s1", &["é"]).await;
+        append(&api, "s1", &["é", "b"]).await;
         in_base64("/streams/s1/records", json!({"records": [binary]})).await;
         let job = claim(&api, json!({})).await;
-        assert_eq!(bodies(&job), ["é"]);
+        assert_eq!(bodies(&job), ["é", "b"]);
         ack(&api, &job).await;
         let refused = api.post("/streams/q/claim", json!({})).await.expect(400).json();
         let message = refused["message"].as_str().unwrap();
         assert!(
-            message.contains("record 1") && message.contains("s2-format"),
+            message.contains("record 2") && message.contains("s2-format"),
             "{message}"
         );
         let record = &in_base64("/streams/q/claim", json!({})).await["records"][0];
