@@ -1,7 +1,7 @@
 //! Starts the programs of `millrace work`, and ends them when this process ends.
 //!
 //! Each program leads a process group. Ctrl-C therefore does not reach it, and a stop reaches its children too, unless
-//! they have moved to another group. A group is tracked until it is empty, also after its leader has exited.
+//! they have moved to another session. A group is tracked until it is empty, also after its leader has exited.
 //!
 //! The supervisor reaps every child of this process, as a container's first process must. Nothing else in the process
 //! may wait for a child.
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// For groups whose last process is not a child of this one, and so causes no SIGCHLD here.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Set when a child has exited, or a signal has suspended it.
+/// Set when a child has exited, or the terminal has suspended it.
 type Status = Arc<SetOnce<ExitStatus>>;
 
 /// Dropping it kills all groups.
@@ -97,25 +97,41 @@ impl Supervisor {
         &self.watchdog_status
     }
 
-    /// Gives the processes that programs have left behind time to finish, and then stops them.
+    /// Whether all processes that programs have left behind end within this time.
+    pub async fn wait_for_all(&self, patience: Duration) -> bool {
+        let mut groups = self.groups();
+        wait_until_empty(&mut groups, patience).await;
+        groups.is_empty()
+    }
+
     pub async fn stop_all(&self) {
-        let mut groups = self.state.lock().groups.iter().map(|id| **id).collect();
-        wait_until_empty(&mut groups).await;
-        stop(groups).await;
+        stop(self.groups()).await;
+    }
+
+    fn groups(&self) -> Vec<Pid> {
+        self.state.lock().groups.iter().map(|id| **id).collect()
     }
 }
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        for group in &self.state.lock().groups {
-            let _ = kill_process_group(**group, Signal::KILL);
-        }
+        let mut groups = self.groups();
+        platform::add_subgroups(&mut groups);
+        send(&groups, Signal::KILL);
     }
 }
 
 impl State {
     fn reap(&mut self) {
         while let Ok(Some((id, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            // Whoever has sent another signal can also resume it.
+            let of_terminal = [Signal::TTIN, Signal::TTOU].map(Signal::as_raw);
+            if status
+                .stopping_signal()
+                .is_some_and(|it| !of_terminal.contains(&it))
+            {
+                continue;
+            }
             if let Some(waiting) = self.running.remove(&id) {
                 let _ = waiting.set(ExitStatus::from_raw(status.as_raw()));
             }
@@ -128,7 +144,7 @@ impl State {
 }
 
 impl Child {
-    /// Also returns if a signal suspends the child, as when it reads the terminal, because nobody would resume it.
+    /// Also returns if the child is suspended for using the terminal, because nobody would resume it.
     pub async fn wait(&self) -> ExitStatus {
         *self.status.wait().await
     }
@@ -142,15 +158,17 @@ impl Child {
 
 /// Sends SIGTERM, and SIGKILL to the groups that still have a process after [`GRACE`].
 async fn stop(mut groups: Vec<Pid>) {
+    platform::add_subgroups(&mut groups);
     // A suspended process handles SIGTERM only when it continues.
     send(&groups, Signal::TERM);
     send(&groups, Signal::CONT);
-    wait_until_empty(&mut groups).await;
+    wait_until_empty(&mut groups, GRACE).await;
+    platform::add_subgroups(&mut groups);
     send(&groups, Signal::KILL);
 }
 
-/// Waits for at most [`GRACE`], and removes the groups that become empty.
-async fn wait_until_empty(groups: &mut Vec<Pid>) {
+/// Removes the groups that become empty.
+async fn wait_until_empty(groups: &mut Vec<Pid>, patience: Duration) {
     let emptied = async {
         loop {
             groups.retain(|id| has_members(*id));
@@ -160,7 +178,7 @@ async fn wait_until_empty(groups: &mut Vec<Pid>) {
             sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = timeout(GRACE, emptied).await;
+    let _ = timeout(patience, emptied).await;
 }
 
 fn has_members(group: Pid) -> bool {

@@ -52,7 +52,9 @@ async fn the_children_of_programs_end_with_a_killed_or_stopped_worker() -> Resul
     let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
     // The child keeps all pipes open. Only SIGKILL ends that of the running program.
     let script = r#"[ $MILLRACE_JOB_STREAM = s-running ] && trap '' TERM
-        exec 3<&0; sleep 100 <&3 & echo $! > $MILLRACE_JOB_STREAM
+        # `timeout` starts a group of its own.
+        [ $MILLRACE_JOB_STREAM = s-running ] && wrapper='timeout 100'
+        exec 3<&0; $wrapper sh -c 'echo $$ > $MILLRACE_JOB_STREAM; exec sleep 100' <&3 &
         [ $MILLRACE_JOB_STREAM != s-running ] || wait"#;
     for (signal, names) in [
         (Signal::KILL, &["s-done", "s-running"][..]),
@@ -68,6 +70,11 @@ async fn the_children_of_programs_end_with_a_killed_or_stopped_worker() -> Resul
         assert_eq!(handled(&server, names[0]).await.next, 1);
         assert!(children.iter().copied().all(is_running));
         worker.signal(signal)?;
+        if signal == Signal::TERM {
+            worker.logged("have left behind").await?;
+            assert!(children.iter().copied().all(is_running));
+            worker.signal(signal)?;
+        }
         assert_eq!(worker.exit().await?.success(), signal == Signal::TERM);
         eventually("the children end", async || {
             !children.iter().copied().any(is_running)
@@ -78,15 +85,16 @@ async fn the_children_of_programs_end_with_a_killed_or_stopped_worker() -> Resul
 }
 
 #[tokio::test]
-async fn a_suspended_program_fails_and_gets_its_grace_behind_a_shell() -> Result<()> {
+async fn a_program_that_the_terminal_suspends_fails_and_gets_its_grace_behind_a_shell() -> Result<()> {
     let scratch = Scratch::new("work-grace")?;
     let (dir, server) = (scratch.path(), node(&scratch)?.start().await?);
-    // The terminal also suspends the whole group.
-    let script = r#"sh -c 'trap "sleep 0.1; : > cleaned; exit" TERM; kill -STOP 0; sleep 100 & wait'; true"#;
+    // Another pause does no harm. The terminal suspends the whole group.
+    let script = r#"(sleep 0.5; kill -CONT $$) & kill -STOP $$; wait
+        sh -c 'trap "sleep 0.1; : > cleaned; exit" TERM; kill -TTIN 0; sleep 100 & wait'; true"#;
     let _worker = Process::spawn(&mut worker(&server, dir, 1, script), &dir.join("log"))?;
     append(&server, "s", "one").await?;
     let error = handled(&server, "s").await.error.unwrap();
-    assert!(error.contains("SIGSTOP"), "{error}");
+    assert!(error.contains("SIGTTIN"), "{error}");
     assert!(dir.join("cleaned").exists());
     Ok(())
 }

@@ -60,9 +60,9 @@ const SAME_SIGNAL: Duration = Duration::from_millis(500);
 /// MILLRACE_JOB_LEASE, MILLRACE_JOB_ATTEMPT, MILLRACE_JOB_SKIPPED and MILLRACE_JOB_CLOSED. A NUL in the
 /// stream's name becomes the bytes C0 80 there.
 ///
-/// A program that fails, times out, loses its lease or is suspended, as by reading the terminal, is stopped:
-/// its process group gets SIGTERM, and SIGKILL two seconds later. All groups are stopped when the worker
-/// ends, even if it is killed.
+/// A program that fails, times out, loses its lease or is suspended for using the terminal is stopped:
+/// it and its children get SIGTERM, and SIGKILL two seconds later. The same happens if the worker is killed.
+/// At a graceful stop, processes that programs have left behind get as long as a job.
 ///
 /// Run any number of workers. SIGTERM or Ctrl-C lets the running programs finish, and a second one kills
 /// them. A worker retries when the server is unreachable, except at its start. Create the queue with
@@ -148,7 +148,10 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         let _stop_others = worker.stop.drop_guard_ref();
         worker.work(&programs).await
     }));
-    let (mut slots, mut finished) = (std::pin::pin!(slots), std::pin::pin!(programs.finish()));
+    let (mut slots, mut finished) = (
+        std::pin::pin!(slots),
+        std::pin::pin!(programs.finish(Duration::from_secs(worker.args.timeout))),
+    );
     let (mut first_signal, mut result) = (None, None);
     loop {
         let is_signal = tokio::select! {

@@ -97,9 +97,16 @@ impl Programs {
         }
     }
 
-    /// Stops the processes that programs have left behind, and passes on the rest of their output.
-    pub async fn finish(&self) {
-        self.supervisor.stop_all().await;
+    /// Waits for the processes that programs have left behind, and passes on the rest of their output. They may be doing
+    /// the rest of an acknowledged job.
+    pub async fn finish(&self, patience: Duration) {
+        if !self.supervisor.wait_for_all(GRACE).await {
+            note("waiting for processes that the programs have left behind; another signal kills them");
+            if !self.supervisor.wait_for_all(patience).await {
+                note("warning: stopping left-behind processes, whose jobs may be acknowledged already");
+                self.supervisor.stop_all().await;
+            }
+        }
         self.pipes.close();
         let _ = timeout(GRACE, self.pipes.wait()).await;
         log::finish().await;
