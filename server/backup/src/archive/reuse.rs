@@ -68,6 +68,12 @@ impl Reusable {
             match read {
                 Ok(()) => found.add(file.name, size),
                 Err(error) if error.is_bad_file() => found.damaged.push(file),
+                Err(ArchiveError::Store(error)) => {
+                    // If the target serves its newest manifest, the trouble is with this file.
+                    archive.newest().await?;
+                    tracing::warn!(%file, %error, "failed to read a backup file");
+                    found.damaged.push(file);
+                }
                 Err(error) => return Err(error),
             }
         }

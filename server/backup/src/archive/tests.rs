@@ -510,6 +510,24 @@ async fn backups_without_a_schedule_replace_a_damaged_file_within_the_default_pe
     assert!(target.is_intact(&first).await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_file_is_copied_again_and_stops_no_backup() {
+    let (target, faults) = (Target::new(), Faults::new(1));
+    target.backup(0, &[1]).await;
+    let unreadable = target.keys("objects/").await;
+    let old = unreadable.clone();
+    faults.add(
+        Rule::new(Fault::FailBefore)
+            .op(Op::Get)
+            .key(move |key| key == old[0]),
+    );
+    let period_ms = crate::Schedule::VERIFY_EVERY_DEFAULT.as_millis() as u64;
+    let archive = target.through(&faults);
+    let backup = finish(archive.begin(CELL, period_ms).await.unwrap(), &[1]).await;
+    assert!(target.is_intact(&backup.unwrap()).await);
+    assert_ne!(target.keys("objects/").await, unreadable);
+}
+
 #[tokio::test]
 async fn lost_nodes_are_refused_once_the_recovered_cluster_has_begun_a_backup() {
     let target = Target::new();
