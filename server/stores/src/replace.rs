@@ -6,6 +6,7 @@
 //!
 //! This is never automatic, because only an operator can tell a lost store from a wrong mount.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,25 +20,38 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::claims::Claims;
 use millrace_server_channel::wals::Wals;
-use millrace_wal::{ZoneStore, read_marker};
+use millrace_wal::{ReadRange, ZoneStore, read_marker};
 
 use super::express::{ExpressZones, ZoneState};
 use super::look::colliding;
 
-/// A note in a replica store that it took the place of another, which erasure cannot reach. It has that store's URL, or
-/// nothing if both were in the same place. It stays until an operator confirms that the previous store is wiped.
-pub const REPLACED_KEY: &str = "replaced";
+/// Notes of replaced replica stores, which erasure cannot reach, by their generations. Each has that store's URL, or nothing
+/// if its successor is in the same place. They stay until an operator confirms that those stores are wiped.
+pub const REPLACED_PREFIX: &str = "replaced/";
 
-/// Writes that note. It comes before the registration, so that no store in use lacks it.
+pub fn replaced_key(replaced: ZoneGen) -> String {
+    format!("{REPLACED_PREFIX}{replaced}")
+}
+
+/// Writes a note, also to the `others`, since the new store may be replaced in turn, and gives the new store their notes.
+/// It comes before the registration.
 pub(super) async fn note_replaced(
     store: &dyn ZoneStore,
+    others: &[Arc<dyn ZoneStore>],
+    replaced: ZoneGen,
     previous: String,
 ) -> Result<(), millrace_wal::StoreError> {
-    store
-        .retrying()
-        .create(REPLACED_KEY, &Bytes::from(previous).into())
-        .await
-        .map(drop)
+    let (key, note) = (replaced_key(replaced), Bytes::from(previous).into());
+    store.retrying().create(&key, &note).await?;
+    for other in others {
+        for key in other.retrying().list_all(REPLACED_PREFIX, None).await? {
+            if let Some(note) = other.retrying().get(&key, ReadRange::Full).await? {
+                store.retrying().create(&key, &note.into()).await?;
+            }
+        }
+        other.retrying().create(&key, &note).await?;
+    }
+    Ok(())
 }
 
 /// Why a store is not accepted.
@@ -160,7 +174,7 @@ impl ExpressZones {
                 standing.map_err(|error| unusable(&error))?.zone_gen
             }
         };
-        note_replaced(&*store, String::new())
+        note_replaced(&*store, &[], registered, String::new())
             .await
             .map_err(|error| unusable(&error))?;
         let command = match &looking.recorded {

@@ -3,10 +3,11 @@
 //! They are what a store [keeps of deleted objects](ZoneStore::leftovers), the objects that a forced recovery set aside,
 //! and replica stores that were replaced. Nobody reads them to see which records they hold, so each is an obstacle.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millrace_server_stores::cell::Cell;
-use millrace_server_stores::replace::REPLACED_KEY;
+use millrace_server_stores::replace::{REPLACED_PREFIX, replaced_key};
 use millrace_wal::zone::UNRECOVERED_PREFIX;
 use millrace_wal::{Leftover, Proof, ReadRange, StoreError, ZoneStore};
 use tokio::time::{Instant, sleep};
@@ -31,6 +32,14 @@ pub(super) async fn check(
     patience: Duration,
 ) -> Result<Vec<String>, Failure> {
     let (mut obstacles, mut unchecked) = (known, Vec::new());
+    let replaced = replaced(cell, consent).await;
+    let replaced =
+        replaced.map_err(|error| format!("failed to look for replaced replica stores: {error}"))?;
+    obstacles.extend(
+        replaced
+            .iter()
+            .map(|what| format!("{what}, then pass --confirm-wiped")),
+    );
     for (zone, store) in cell.zones() {
         let name = store_name(zone);
         let failed =
@@ -64,6 +73,30 @@ pub(super) async fn check(
     Ok(unchecked)
 }
 
+/// Describes the replaced replica stores, or forgets them if the operator has wiped them.
+async fn replaced(cell: &Cell, consent: Consent) -> Result<BTreeSet<String>, StoreError> {
+    // A replacement that was prepared or interrupted has left its note too.
+    let in_use: Vec<_> = cell
+        .zones()
+        .map(|(_, zone)| replaced_key(zone.zone_gen))
+        .collect();
+    let mut found = BTreeSet::new();
+    for (_, zone) in cell.zones() {
+        let keys = zone.store.retrying().list_all(REPLACED_PREFIX, None).await?;
+        for key in keys.iter().filter(|key| !in_use.contains(key)) {
+            if consent.confirm_wiped {
+                zone.store.retrying().delete(key, Proof::Discarded).await?;
+            } else if let Some(url) = zone.store.retrying().get(key, ReadRange::Full).await? {
+                found.insert(match &*String::from_utf8_lossy(&url) {
+                    "" => "a replica store was replaced in its place; wipe any disk, directory or bucket that remains of it".into(),
+                    url => format!("the replica store at {url} was replaced; wipe it unless it is in use again"),
+                });
+            }
+        }
+    }
+    Ok(found)
+}
+
 /// Deletes what the operator has consented to, and returns the rest.
 async fn find(store: &dyn ZoneStore, consent: Consent) -> Result<Vec<Leftover>, StoreError> {
     let mut found = Vec::new();
@@ -78,17 +111,6 @@ async fn find(store: &dyn ZoneStore, consent: Consent) -> Result<Vec<Leftover>, 
         found.push(Leftover::Found(format!(
             "objects that a recovery set aside, such as {key}; pass --delete-unrecovered if you no longer need them"
         )));
-    }
-    match store.retrying().get(REPLACED_KEY, ReadRange::Full).await? {
-        Some(_) if consent.confirm_wiped => store.retrying().delete(REPLACED_KEY, Proof::Discarded).await?,
-        Some(url) if url.is_empty() => found.push(Leftover::Unconfirmed(
-            "a predecessor in the same place; wipe any disk, directory or bucket that remains of it".into(),
-        )),
-        Some(url) => found.push(Leftover::Unconfirmed(format!(
-            "a predecessor at {}; wipe it unless it is in use again",
-            String::from_utf8_lossy(&url)
-        ))),
-        None => {}
     }
     // Last, because a bucket may keep what was just deleted.
     found.extend(store.leftovers().await?);
@@ -118,6 +140,7 @@ async fn abandoned(
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use millrace_api::id::ZoneGen;
     use millrace_server_stores::fixture::Fixture;
     use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather, answer};
     use millrace_wal::{StoreEnvOptions, open_url};
@@ -130,7 +153,7 @@ mod tests {
         for key in ["unrecovered/a", "unrecovered/b"] {
             fixture.put(key, "record").await;
         }
-        fixture.put(REPLACED_KEY, "s3://previous").await;
+        fixture.put(&replaced_key(ZoneGen(1)), "s3://previous").await;
         let obstacles = async |confirm_wiped, delete_unrecovered| {
             let consent = Consent {
                 confirm_wiped,

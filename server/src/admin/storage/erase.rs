@@ -14,10 +14,11 @@ use crate::admin::pb::{self, erase_event::Event};
 
 const INCOMPLETE: &str = "erasure is incomplete, and can be run again";
 /// The same in every cluster. The node adds what its stores do not list.
-const NOT_COVERED: [&str; 4] = [
+const NOT_COVERED: [&str; 5] = [
     "names, fencing tokens, Stream-Seq values and error messages from a queue's workers, which are in the metadata",
     "forks, and unfinished copies and restores of streams, until you delete them too",
     "backups, caches, freed disk blocks, and snapshots or replicas of volumes and buckets",
+    "unfinished uploads and soft-deleted objects that a bucket leaves out of its listings",
     "what a repair or recovery set aside outside the stores and this node's data directory",
 ];
 

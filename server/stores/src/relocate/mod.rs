@@ -29,7 +29,7 @@ use super::disk::local::TWO_LOGS_KEY;
 use super::express::{ExpressZones, ZoneState};
 use super::location::{Location, is_nested, is_same_store};
 use super::look::Looking;
-use super::replace::{REPLACED_KEY, ReplaceError, note_replaced, written_without};
+use super::replace::{REPLACED_PREFIX, ReplaceError, note_replaced, written_without};
 use super::{is_given_up, redacted};
 
 const PROBE_PREFIX: &str = "probe/";
@@ -138,7 +138,7 @@ impl ExpressZones {
         } else {
             looking.source.name()
         };
-        note_replaced(&*store, previous)
+        note_replaced(&*store, &remaining.stores, registered, previous)
             .await
             .map_err(|error| request.unusable(error))?;
         if holds_segments {
@@ -263,7 +263,7 @@ impl ExpressZones {
         let is_leftover = |key: &str| {
             [MARKER_KEY, TWO_LOGS_KEY].contains(&key)
                 || key.starts_with(PROBE_PREFIX)
-                || (found.is_some() && (key.starts_with(CLAIM_PREFIX) || key == REPLACED_KEY))
+                || (found.is_some() && (key.starts_with(CLAIM_PREFIX) || key.starts_with(REPLACED_PREFIX)))
         };
         let stray = store.once().find("", |key| !is_leftover(key)).await;
         if let Some(key) = stray.map_err(|error| request.unusable(error))? {

@@ -302,13 +302,19 @@ async fn the_new_store_gets_the_claims_that_count() {
 }
 
 #[tokio::test]
-async fn the_new_store_has_a_note_of_the_previous_one_unless_that_is_in_the_same_place() {
+async fn notes_of_replaced_stores_survive_the_replacement_of_their_successor() {
     let (scene, zones) = Scene::new().await;
-    let store = scene.stores.at(NEW);
-    let note = async || store.get(REPLACED_KEY, ReadRange::Full).await.unwrap();
+    let notes = async |url: &str| {
+        let (store, mut notes) = (scene.stores.at(url), Vec::new());
+        for key in store.list(REPLACED_PREFIX, None, 9).await.unwrap() {
+            notes.push(store.get(&key, ReadRange::Full).await.unwrap().unwrap());
+        }
+        notes
+    };
     zones.relocate(&to(3, NEW)).await.unwrap();
-    assert_eq!(note().await.unwrap(), SETTINGS[2]);
-    store.clear();
+    assert_eq!(notes(NEW).await, [SETTINGS[2]]);
+    scene.stores.at(NEW).clear();
     zones.replace(3).await.unwrap();
-    assert_eq!(note().await.unwrap(), "");
+    assert_eq!(notes(NEW).await, [""]);
+    assert_eq!(notes(SETTINGS[0]).await, [SETTINGS[2]]);
 }
