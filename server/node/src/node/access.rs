@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_metadata::command::RaiseSecurity;
+use millrace_metadata::record::Security;
 use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -165,6 +167,15 @@ pub async fn begin(
             }
             return Ok((Auth::Open, None));
         }
+    }
+    // A standalone node may have the row of the cluster that it was restored from. Restores and later members go by it.
+    let recorded = meta.state().security().map_err(MetaError::from)?;
+    if !context.in_cluster && recorded.is_some_and(|it| !it.tokens) {
+        let tokens = Security {
+            tokens: true,
+            ..Security::default()
+        };
+        retry(|| meta.propose(RaiseSecurity(tokens.clone()))).await?;
     }
     let tokens = Arc::new(Tokens::new(
         meta.clone(),

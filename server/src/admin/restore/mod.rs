@@ -223,8 +223,8 @@ fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String>
 fn next_steps(config: &NodeConfig, restored: &Restored) -> String {
     let mut text = "start the node with the same settings\n".to_owned();
     if restored.tokens == Some(Tokens::Revoke) {
-        text += "all access tokens are revoked, including the root token: start with a new secret in root-token or \
-                 root-token-file, or run `millrace token issue admin` beside the running node\n";
+        text += "all access tokens are revoked, including the root token: start with auth = tokens and a new secret in \
+                 root-token or root-token-file, or run `millrace token issue admin` beside the running node\n";
     }
     if config.cluster.is_some() {
         text += "then start the other nodes with empty data directories, and add each with `millrace cluster add \
