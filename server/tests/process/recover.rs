@@ -253,3 +253,29 @@ async fn an_abandoned_survivor_does_not_start_even_while_the_majority_is_down() 
         }
     }
 }
+
+#[tokio::test]
+async fn a_survivors_tokens_need_a_choice() {
+    const ROOT: &str = "the-root-token-of-the-lost-cluster";
+    let root_token = format!("--root-token={ROOT}");
+    let mut cluster = start(Cluster::new().with(&["--auth=tokens", &root_token])).await;
+    let status = async |cluster: &Cluster| {
+        let api = cluster.api(3).with_token(ROOT);
+        let response = api.request(reqwest::Method::GET, "basins").send().await;
+        response.ok().map(|it| it.status().as_u16())
+    };
+    eventually("the root token works", async || {
+        status(&cluster).await == Some(200)
+    })
+    .await;
+    cluster.kill(&FOUNDERS).await;
+    let accepted = ["--yes=streams", "--accept-loss"];
+    recover(&cluster[3], &accepted)
+        .await
+        .assert_fails("--tokens revoke");
+    recover(&cluster[3], &[&accepted[..], &["--tokens=revoke"]].concat())
+        .await
+        .assert_ok();
+    cluster.start_nodes(&[3]).await;
+    assert_eq!(status(&cluster).await, Some(401));
+}

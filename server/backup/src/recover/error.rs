@@ -48,6 +48,11 @@ pub enum RecoverError {
     )]
     MayBeAlive(String),
     #[error(
+        "this node may have missed revocations of access tokens. Nothing was changed; pass `--tokens revoke` to revoke \
+         all of them, including the root token, or `--tokens keep` to keep them as this node knows them"
+    )]
+    TokensUndecided,
+    #[error(
         "this node was recovered, but the fence of node {0} has been deleted from the store, so the cluster went on \
          without it. Add this machine again with a new node ID and an empty data directory"
     )]

@@ -52,6 +52,7 @@ use millrace_server_channel::claims::check_stopped;
 
 use self::stores::Reachable;
 use self::survey::{ObjectCache, Survey};
+use crate::restore::{Tokens, tokens};
 
 /// How long the stores are watched for new chunks before the report.
 const WATCH_FOR: Duration = Duration::from_secs(2);
@@ -80,12 +81,15 @@ pub struct Setup {
 pub struct Accepted {
     pub loss: bool,
     pub live_majority: bool,
+    /// Required if the survivor has access tokens, since it may have missed revocations.
+    pub tokens: Option<Tokens>,
 }
 
 impl Accepted {
     pub const ALL: Self = Self {
         loss: true,
         live_majority: true,
+        tokens: Some(Tokens::Keep),
     };
 }
 
@@ -127,6 +131,7 @@ impl Recovery {
             silent: others.silent,
             zones: stores.zones.clone(),
             has_shared_store: stores.has_shared_fence,
+            has_tokens: tokens::exist(&survivor.draft)?,
             ..Report::default()
         };
         let before = stores.chunk_ids().await?;
@@ -168,6 +173,9 @@ impl Recovery {
                 _ => {}
             }
         }
+        if self.report.has_tokens && accepted.tokens.is_none() {
+            return Err(RecoverError::TokensUndecided);
+        }
         Ok(())
     }
 
@@ -203,6 +211,8 @@ impl Recovery {
         let index = plan.last_streamlet.0;
         report.kept_objects = plan.unrecovered.len() as u64;
         rewrite::apply(&setup, &stores, &survivor.draft, plan, &report.lost_nodes).await?;
+        let applied = tokens::apply(&survivor.draft, accepted.tokens).await;
+        applied.map_err(|error| RecoverError::Unusable(error.to_string()))?;
         (setup.progress)("writing the metadata");
         let founder = Founder {
             node,

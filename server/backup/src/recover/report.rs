@@ -28,6 +28,8 @@ pub struct Report {
     pub zones: Vec<ZoneReport>,
     /// The lost nodes cannot work without a store that gets their fences.
     pub has_shared_store: bool,
+    /// The operator has to keep or revoke them.
+    pub has_tokens: bool,
     /// Records that the stores hold beyond the tails in the metadata, and that are kept.
     pub records: u64,
     /// Empty if no acknowledged record is known to be lost.

@@ -17,7 +17,7 @@ mod gaps;
 mod stores;
 #[cfg(test)]
 mod tests;
-mod tokens;
+pub(crate) mod tokens;
 
 use std::path::Path;
 

@@ -1,9 +1,10 @@
-//! What a restore does with the access tokens of a backup, which cannot know of later revocations.
+//! What a restore or a recovery does with the access tokens of old metadata, which cannot know of later revocations.
 //!
 //! Revoking ends every token, the root token included, and with them their read links. The hashes of root secrets stay:
 //! they keep those secrets invalid, and show that the cluster has required tokens. An account's join codes need nothing,
 //! because a restored cluster is detached, and its promotion discards them.
 
+use millrace_metadata::error::StoreError;
 use millrace_metadata::record::Holdings;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::table::{
@@ -28,11 +29,15 @@ const TOKEN_ROWS: [&[u8]; 4] = [
     IssuedTokens::PREFIX,
 ];
 
+pub fn exist(rows: &Rows) -> Result<bool, StoreError> {
+    Ok(!rows
+        .rows::<AccessTokens>(AccessTokens::PREFIX, None, 1)?
+        .is_empty())
+}
+
 /// Returns what was done; `None` if the rows have no tokens. Fails if they have some, and there is no choice.
 pub async fn apply(rows: &Rows, choice: Option<Tokens>) -> Result<Option<Tokens>, RestoreError> {
-    let has_tokens = !rows
-        .rows::<AccessTokens>(AccessTokens::PREFIX, None, 1)?
-        .is_empty();
+    let has_tokens = exist(rows)?;
     if has_tokens && choice.is_none() {
         return Err(RestoreError::TokensUndecided);
     }

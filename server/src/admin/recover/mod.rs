@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use self::print::Outcome;
 use super::progress::Progress;
+use super::restore::TokensArg;
 use crate::output;
 
 /// Between two lines of progress where standard error is no terminal.
@@ -50,6 +51,14 @@ pub struct RecoverArgs {
     /// Recover even if the other nodes may still be running; this stops them for good
     #[arg(long)]
     pub accept_live_majority: bool,
+
+    /// What to do with the access tokens; required if there are any
+    ///
+    /// This node may have missed revocations. `revoke` revokes all tokens, including the root token, with their read
+    /// links. `keep` keeps them as this node knows them.
+    #[arg(long, value_name = "keep|revoke", hide_possible_values = true)]
+    tokens: Option<TokensArg>,
+
     /// Continue from this replica store alone, because the other two are lost for good
     #[arg(long, value_name = "ZONE", value_parser = clap::value_parser!(u32).range(1..=3))]
     pub zones_from: Option<u32>,
@@ -97,6 +106,7 @@ pub async fn run(args: &RecoverArgs, config: NodeConfig, env: Env) -> anyhow::Re
     let accepted = Accepted {
         loss: args.accept_loss,
         live_majority: args.accept_live_majority,
+        tokens: args.tokens.map(Into::into),
     };
     if let Err(refused) = recovery.check(accepted) {
         finish(args, &report, Outcome::Refused)?;

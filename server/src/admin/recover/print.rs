@@ -67,7 +67,12 @@ pub fn findings(report: &Report, now_ms: u64) -> String {
     } else {
         format!("Any changes {changes}.")
     });
-    lines.push("Tokens revoked since then work again, deleted streams return, and security settings are as they were then.".into());
+    lines.push("So deleted streams return, and security settings are as they were then.".into());
+    if report.has_tokens {
+        lines.push(
+            "With --tokens keep, tokens revoked since then work again; --tokens revoke revokes all.".into(),
+        );
+    }
     text(&lines) + &records(report)
 }
 

@@ -67,9 +67,18 @@ pub struct RestoreArgs {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum TokensArg {
+pub(super) enum TokensArg {
     Keep,
     Revoke,
+}
+
+impl From<TokensArg> for Tokens {
+    fn from(tokens: TokensArg) -> Self {
+        match tokens {
+            TokensArg::Keep => Self::Keep,
+            TokensArg::Revoke => Self::Revoke,
+        }
+    }
 }
 
 /// The settings are listed by `millrace server --help`. Each has a heading.
@@ -119,10 +128,7 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
         scope: Scope {
             basin: args.basin.as_ref(),
             skips_damaged: args.skip_damaged,
-            tokens: args.tokens.map(|tokens| match tokens {
-                TokensArg::Keep => Tokens::Keep,
-                TokensArg::Revoke => Tokens::Revoke,
-            }),
+            tokens: args.tokens.map(Into::into),
             ..Scope::default()
         },
         scratch: Some(scratch.path()),
