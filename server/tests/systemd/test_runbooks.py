@@ -29,10 +29,8 @@ def runbook(title: str) -> Callable[[Test], Test]:
 class Runbooks(Deployment):
     blocks: list[str]
 
-    def follow(self, blocks: int = 1) -> None:
-        for _ in range(blocks):
-            for name, code in steps(self.blocks.pop(0)):
-                self.operate(name, code)
+    def follow(self, blocks: int = 1) -> list[str]:
+        return [self.operate(name, code) for _ in range(blocks) for name, code in steps(self.blocks.pop(0))]
 
     def wait_for_reloads(self, names: str, count: int) -> None:
         for name in names:
@@ -77,7 +75,7 @@ class Runbooks(Deployment):
         # By the time that an operator arrives, systemd has given up on a node that cannot start.
         self.on("c", "systemctl stop millrace; rm -r /var/lib/millrace; systemctl start millrace")
         self.until("c", "journalctl -u millrace --grep 'repeated too quickly'")
-        self.follow(3)
+        self.token = self.follow(3)[-1].splitlines()[-1]
         self.check(ABC)
 
     @runbook("Lost majority")
