@@ -47,10 +47,12 @@ impl Frontend {
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
         let ctx = lookup.ctx;
-        self.require_known_commands(&batch).await?;
-        let received = Instant::now();
-        let input = batch.input().clone();
+        // Moved before it is borrowed, so that the future has room for one copy less.
         let mut batch = Some(batch);
+        let first = batch.as_ref().expect("it was just set");
+        self.require_known_commands(first).await?;
+        let received = Instant::now();
+        let input = first.input().clone();
         let mut asking = self.asking(lookup);
         loop {
             let resolved = asking.owner().await?;
