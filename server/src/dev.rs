@@ -64,7 +64,7 @@ pub struct DevArgs {
     #[arg(long, conflicts_with_all = ["data_dir", "store", "nodes"])]
     ephemeral: bool,
 
-    /// Client authentication mode [default: tokens if the data has required them, otherwise none]
+    /// Client authentication mode [default: none, or tokens if ever set]
     ///
     /// Must be set to create a cluster on an --http-addr other than loopback.
     #[arg(long, value_name = "MODE")]

@@ -4,7 +4,6 @@
 use millrace_api::config::{BasinConfig, RetentionPolicy};
 
 use super::{BasinRecord, StreamRecord};
-use crate::version::{Feature, Version};
 
 impl BasinRecord {
     /// Its configuration after it is ensured with `asked`.

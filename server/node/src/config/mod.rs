@@ -252,7 +252,7 @@ pub struct Settings {
           default_missing_value = "true", hide_possible_values = true, help_heading = "TLS")]
     pub tls_self: Option<bool>,
 
-    /// Client authentication mode [default: tokens if the data has required them, otherwise none]
+    /// Client authentication mode [default: none, or tokens if ever set]
     ///
     /// Must be set to create a cluster on an --http-addr other than loopback. On a voter, `tokens` turns
     /// authentication on for the whole cluster; to turn it off, see `millrace cluster security`. A standalone

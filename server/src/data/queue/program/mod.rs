@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use millrace_api::json::Claimed;
 use millrace_api::name::BasinName;
@@ -22,6 +23,7 @@ use tokio_util::task::TaskTracker;
 use self::lines::{Lines, Output};
 use self::pipe::{Outcome, Pipe};
 use crate::data::failure::{Exit, Failure};
+use crate::data::note;
 use crate::output;
 use crate::supervisor::{Child, GRACE, Supervisor};
 
