@@ -338,6 +338,7 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
     let node = Node::local(scratch.path(), "node").with(["--deletion-grace=100ms"]);
     let server = node.start().await?;
     let (api, basin) = (server.api().in_basin(BASINS[0]), BASINS[0]);
+    api.create_basin().await?;
     api.append("sibling", "before").await?;
     let queue = json!({"stream": "jobs", "queue": {"prefix": "s"}});
     answer(

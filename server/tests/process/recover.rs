@@ -258,7 +258,8 @@ async fn an_abandoned_survivor_does_not_start_even_while_the_majority_is_down() 
 async fn a_survivors_tokens_need_a_choice() {
     const ROOT: &str = "the-root-token-of-the-lost-cluster";
     let root_token = format!("--root-token={ROOT}");
-    let mut cluster = start(Cluster::new().with(&["--auth=tokens", &root_token])).await;
+    let mut cluster = Cluster::new().with(&["--cluster=streams", "--auth=tokens", &root_token]);
+    cluster.start_nodes(&FOUNDERS).await;
     let status = async |cluster: &Cluster| {
         let api = cluster.api(3).with_token(ROOT);
         let response = api.request(reqwest::Method::GET, "basins").send().await;

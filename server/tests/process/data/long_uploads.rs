@@ -129,10 +129,7 @@ async fn copy_continues_after_each_cut() {
     target.ok("$M update $B --retention 1d").await;
     let ran = source.run(&script).await.assert_ok();
     assert!(counts.cuts.load(Ordering::SeqCst) > 0);
-    assert!(
-        ran.says("is now 7days, as at the source, instead of 1day"),
-        "{ran:?}"
-    );
+    assert!(ran.says("was 1day at the target; it is now infinite"), "{ran:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -165,9 +165,9 @@ async fn nothing_that_stays_or_is_told_shows_a_token_a_key_or_a_record() -> Resu
     }
     let token = client.issue().await?;
     // The search finds what is there.
-    let config = json!({"config": {"create_stream_on_append": true}});
+    let config = json!({"create_stream_on_append": true, "stream_cipher": null});
     client
-        .ask(Method::PUT, &format!("/basins/{BASIN}"), None, config)
+        .ask(Method::PATCH, &format!("/basins/{BASIN}"), None, config)
         .await?;
     let plain = json!({"records": [{"body": CLEAR}]});
     let (status, _) = client
