@@ -12,8 +12,8 @@ use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_metadata::command::{
-    CreateActiveStream, CreateMode, CreateStream, ForgetOutboxPages, Probe, RebuildStreamIndex, RenewStream,
-    RenewStreams,
+    ChangeQueues, CreateActiveStream, CreateMode, CreateStream, ForgetOutboxPages, Probe, QueueChange,
+    QueueItem, RebuildStreamIndex, RenewStream, RenewStreams,
 };
 use millrace_metadata::query::ChannelRecord;
 use millrace_metadata::refused::Refused;
@@ -270,6 +270,16 @@ async fn probe(meta: &Meta, world: &World) -> bool {
         meta.propose(RenewStreams { streams: Vec::new() }).await.map(drop)
     } else if earlier == Version(5) {
         meta.propose(ForgetOutboxPages::default()).await
+    } else if earlier == Version(6) {
+        let items = vec![QueueItem {
+            queue: StreamId(1),
+            change: QueueChange::Claim {
+                nonce: 0,
+                lease_ms: 1,
+                job_len: 1,
+            },
+        }];
+        meta.propose(ChangeQueues { items, now_ms: 0 }).await.map(drop)
     } else {
         let (stream, now_ms) = (StreamId(1), 0);
         match meta.propose(RenewStream { stream, now_ms }).await {
