@@ -17,6 +17,7 @@ mod flush;
 pub mod format;
 mod handle;
 mod known_target;
+mod label;
 mod progress;
 pub mod prune;
 pub mod recover;

@@ -516,11 +516,9 @@ async fn an_unreadable_file_is_copied_again_and_stops_no_backup() {
     target.backup(0, &[1]).await;
     let unreadable = target.keys("objects/").await;
     let old = unreadable.clone();
-    faults.add(
-        Rule::new(Fault::FailBefore)
-            .op(Op::Get)
-            .key(move |key| key == old[0]),
-    );
+    // This store lists a file's size by reading it.
+    let reads = Rule::new(Fault::FailBefore).op(Op::Get).skip(1);
+    faults.add(reads.key(move |key| key == old[0]));
     let period_ms = crate::Schedule::VERIFY_EVERY_DEFAULT.as_millis() as u64;
     let archive = target.through(&faults);
     let backup = finish(archive.begin(CELL, period_ms).await.unwrap(), &[1]).await;

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use millrace_api::id::{ChannelId, NodeId, StreamId};
 use millrace_api::position::SeqNum;
 
+use crate::label::StreamLabel;
+
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     pub cluster: String,
@@ -47,12 +49,6 @@ pub struct ZoneReport {
     pub store: String,
     /// Why it cannot be read; `None` if it can.
     pub unreadable: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StreamLabel {
-    pub basin: String,
-    pub stream: String,
 }
 
 /// A reason why acknowledged data may be lost.

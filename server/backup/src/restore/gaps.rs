@@ -8,7 +8,7 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::query::{ChainLink, StreamRecord};
 
 use super::{RestoreError, basin};
-use crate::recover::{StreamLabel, label};
+use crate::label::{StreamLabel, label};
 use crate::verify::Contents;
 
 /// Streams, or rows of one stream, that are read at a time.

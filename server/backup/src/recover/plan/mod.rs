@@ -115,7 +115,7 @@ impl Plan {
                 };
                 // If the group overwrote the deletion, clients went on appending.
                 if is_unconfirmed && !(found.batches.is_empty() && found.runs.is_empty()) {
-                    let stream = stream::label(&state, record)?;
+                    let stream = crate::label::label(&state, record)?;
                     plan.losses.push(Loss::Deleted { stream });
                     plan.keep_from(&found, 0);
                 }
@@ -124,7 +124,7 @@ impl Plan {
                 }
                 plan.with_ttl.extend(record.ttl_ms().map(|_| record.id));
                 if record.is_forking() {
-                    let stream = stream::label(&state, record)?;
+                    let stream = crate::label::label(&state, record)?;
                     plan.losses.push(Loss::UnfinishedFork { stream });
                     plan.keep_from(&found, 0);
                 }

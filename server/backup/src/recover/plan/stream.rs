@@ -16,10 +16,11 @@ use millrace_wal::FrameHeader;
 use millrace_wal::probe::{CopyState, check_manifest};
 
 use super::{Filler, PAGE, Plan, StaleProducers, Stored};
+use crate::label::label;
 use crate::recover::stores::Copies;
 use crate::recover::survey::{Batch, Commands, Found, FoundRun, Source};
 use crate::recover::tiling::{Begins, Kind, Span, tile};
-use crate::recover::{Loss, RecoverError, StreamLabel};
+use crate::recover::{Loss, RecoverError};
 
 /// The segments that the metadata has of a stream.
 pub struct Chain {
@@ -424,14 +425,6 @@ fn obey(change: &mut StreamChange, commands: &Commands) {
     for (seq_num, command) in commands {
         change.fencing.apply(&mut change.trim, *seq_num, command);
     }
-}
-
-pub fn label(state: &StateReader, record: &StreamRecord) -> Result<StreamLabel, StoreError> {
-    let basin = state.basin_by_id(record.basin)?;
-    Ok(StreamLabel {
-        basin: basin.map_or_else(|| record.basin.to_string(), |basin| basin.name.to_string()),
-        stream: record.name.to_string(),
-    })
 }
 
 /// How many records of the range are in a stored span.
