@@ -9,19 +9,27 @@ use millrace_metadata::query::StreamRecord;
 
 use crate::ambient::who_told;
 
-/// A node may have known a stream for so long before somebody looked.
-const LOOKED_LATE_MS: u64 = 300;
+/// A node's clock may differ by this much from the time that it puts into a deletion.
+const TOLERANCE_MS: u64 = 200;
 
 #[derive(Default)]
 pub struct Deletions {
-    /// When each node was first seen to know a stream, by its own clock.
-    known: BTreeMap<(u64, StreamId), u64>,
+    /// When each node was last seen without a stream that it knows now, by its own clock. The first look with the stream
+    /// proves nothing: the node may have known it before a crash between two looks.
+    unknown_until: BTreeMap<(u64, StreamId), u64>,
+    last_look: BTreeMap<u64, u64>,
 }
 
 impl Deletions {
-    /// `node` knows the stream like this, and its clock says `now_ms`.
-    pub fn check(&mut self, node: u64, now_ms: u64, stream: &StreamRecord) -> anyhow::Result<()> {
-        self.known.entry((node, stream.id)).or_insert(now_ms);
+    /// Every stream that `node` knows has been checked, and its clock says `now_ms`.
+    pub fn looked(&mut self, node: u64, now_ms: u64) {
+        self.last_look.insert(node, now_ms);
+    }
+
+    /// `node` knows the stream like this.
+    pub fn check(&mut self, node: u64, stream: &StreamRecord) -> anyhow::Result<()> {
+        let last_look = self.last_look.get(&node).copied().unwrap_or(0);
+        self.unknown_until.entry((node, stream.id)).or_insert(last_look);
         // The time of those that go by themselves is of no single clock.
         let goes_by_itself =
             stream.config.delete_on_empty_min_age_secs > 0 || stream.expires_at_ms().is_some();
@@ -30,9 +38,9 @@ impl Deletions {
         };
         let who = who_told(deletion.at_ms);
         // Who does not know it yet is asked when it does.
-        let known = self.known.get(&(who, stream.id)).copied().unwrap_or(0);
+        let known = self.unknown_until.get(&(who, stream.id)).copied().unwrap_or(0);
         ensure!(
-            known <= deletion.at_ms + LOOKED_LATE_MS,
+            known <= deletion.at_ms + TOLERANCE_MS,
             "D1: node {who} had stream {} ({}) deleted {} ms before it knew that stream",
             stream.name,
             stream.id,
@@ -52,12 +60,15 @@ mod tests {
 
     #[test]
     fn a_deletion_that_was_meant_for_an_earlier_stream_is_found() {
-        for (at_ms, fits) in [(5_002, true), (3_002, false), (3_001, true)] {
+        for (at_ms, fits) in [(5_002, true), (3_002, false), (3_001, true), (3_003, true)] {
             let mut replica = Replica::new();
             let stream = |replica: &Replica| replica.view().stream_by_id(STREAM).unwrap().unwrap();
             let mut deletions = Deletions::default();
-            deletions.check(1, 1_001, &stream(&replica)).unwrap();
-            deletions.check(2, 4_002, &stream(&replica)).unwrap();
+            // Node 3 was down at the looks after its last one.
+            for (node, now_ms) in [(1, 1_001), (2, 4_002), (3, 2_003)] {
+                deletions.looked(node, now_ms);
+                deletions.check(node, &stream(&replica)).unwrap();
+            }
             replica.forge(|stream| {
                 stream.deletion = Some(Deletion {
                     at_ms,
@@ -65,7 +76,7 @@ mod tests {
                     channel_epoch: Epoch(0),
                 });
             });
-            let checked = deletions.check(1, 6_001, &stream(&replica));
+            let checked = deletions.check(1, &stream(&replica));
             assert_eq!(checked.is_ok(), fits, "{at_ms}: {checked:?}");
         }
     }

@@ -103,7 +103,7 @@ impl Invariants {
                 self.epochs.check(*number, &view)?;
                 let now_ms = clock(*number);
                 self.streams.check(*number, &view, |stream| match now_ms {
-                    Some(now_ms) => self.deletions.check(*number, now_ms, stream),
+                    Some(_) => self.deletions.check(*number, stream),
                     None => Ok(()),
                 })?;
                 if is_new {
@@ -119,6 +119,11 @@ impl Invariants {
             });
             if let Err(wrong) = seen.and_then(|is_new| self.check_index(*number, meta, is_new)) {
                 findings.add(wrong.to_string());
+            }
+        }
+        for (number, _) in nodes {
+            if let Some(now_ms) = clock(*number) {
+                self.deletions.looked(*number, now_ms);
             }
         }
         self.streams.moved.drain(..).for_each(|moved| trace.line(&moved));
