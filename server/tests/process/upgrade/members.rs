@@ -19,7 +19,7 @@ use crate::upgrade::shown::everything;
 use crate::upgrade::then::Then;
 
 /// What nodes have said when they have done everything that they do for each other.
-const SAID: [&str; 21] = [
+const SAID: [&str; 20] = [
     "millrace.raft.v1.AppendRequest.entries",
     "millrace.raft.v1.VoteRequest.vote",
     "millrace.raft.v1.ReadIndexResponse.index",
@@ -31,7 +31,6 @@ const SAID: [&str; 21] = [
     "millrace.raft.v1.Command.commit_flush",
     "millrace.raft.v1.Command.commit_merge",
     "millrace.raft.v1.Command.pack_chain",
-    "millrace.raft.v1.Command.drop_segments",
     "millrace.raft.v1.Command.forget_objects",
     "millrace.peer.v1.HeartbeatRequest.channels",
     "millrace.peer.v1.Granted.wanted",
@@ -139,6 +138,10 @@ impl Members {
             ..5 => "millrace.zone.v1.DeleteRequest.key",
             _ => "millrace.zone.v1.WriteRequest.delete",
         };
+        let trim = match version {
+            ..6 => "millrace.raft.v1.Command.drop_segments",
+            _ => "millrace.raft.v1.Command.drop_trimmed_segments",
+        };
         let life = Life::new(self.urls(), "afterwards");
         life.begin().await.expect("a life as before");
         eventually("every message was sent", async || {
@@ -148,7 +151,7 @@ impl Members {
             everything(&self.running[0].url).await;
             let unsaid: Vec<_> = SAID
                 .into_iter()
-                .chain([deactivation, deletion])
+                .chain([deactivation, deletion, trim])
                 .filter(|said| !self.tap.has_heard(said))
                 .collect();
             if unsaid.is_empty() { Ok(()) } else { Err(unsaid) }
