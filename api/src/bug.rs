@@ -97,12 +97,6 @@ bugs! {
     MissUnconfirmed => "miss-unconfirmed",
     /// A node forgets a cached name when its stream is purged.
     NameKeptAfterPurge => "name-kept-after-purge",
-    /// Records that are not durable yet go along with a stream that moves.
-    MovedInFlight => "moved-in-flight",
-    /// Records that are in no segment go along with a stream that moves.
-    MovedUnflushed => "moved-unflushed",
-    /// Records that went along with a move have an unknown outcome when their channel ends, even if their chunk is unsent.
-    MovedAsRefused => "moved-as-refused",
     /// A session does not answer "not applied" for an input that it has sent again and that is still unanswered.
     ResentAsRefused => "resent-as-refused",
     /// A session holds no room for an append while it waits for its own lock.
@@ -115,8 +109,6 @@ bugs! {
     StalledKeeps => "stalled-keeps",
     /// An owner answers nothing more for a stream that has moved.
     AnsweredAfterMove => "answered-after-move",
-    /// An owner that does not know whether a stream has moved waits until it does.
-    MoveForgotten => "move-forgotten",
     /// A takeover replays speculative frames only if their streamlet was opened.
     VoidFramesReplayed => "void-frames-replayed",
     /// A move does not complete after its offer was withdrawn.
@@ -145,14 +137,6 @@ bugs! {
     CutWithoutWriters => "cut-without-writers",
     /// A cut has the fencing token and trim point as of the last numbered record, durable or not.
     CutOfDurableState => "cut-of-durable-state",
-    /// The next owner has the records that came along in a chunk.
-    BroughtUnwritten => "brought-unwritten",
-    /// It writes them once, whoever opened the stream before it.
-    BroughtTwice => "brought-twice",
-    /// It answers for the stream when that chunk is durable.
-    AnsweredOnArrival => "answered-on-arrival",
-    /// Timestamps go on from where they were on the other channel.
-    BroughtUntimed => "brought-untimed",
     /// An owner stops answering for a stream that is deleted.
     DeletedStaysOpen => "deleted-stays-open",
     /// An epoch ends where seals stand, and not where nothing was found.
@@ -243,7 +227,7 @@ bugs! {
     EmptyFrame => "empty-frame",
     /// A command gets into the log when the version of the cluster allows for it.
     CommandTooNew => "command-too-new",
-    /// A state has no row that the first release does not know before the version is raised.
+    /// A row has no field that the previous release does not know before the version is raised.
     RowTooNew => "row-too-new",
     /// An upgrade is finalised when every voter and learner has said that it can follow.
     FinalizedUnasked => "finalized-unasked",
@@ -303,8 +287,6 @@ bugs! {
     BackupUnflushed => "backup-unflushed",
     /// A backup confirms its metadata with the leader before it looks for active streams.
     BackupFromStaleReplica => "backup-from-stale-replica",
-    /// A backup follows a stream that moves to another channel with unflushed records.
-    BackupForgetsMoved => "backup-forgets-moved",
     /// A backup copies the objects that only a chain index names.
     BackupSkipsPacked => "backup-skips-packed",
     /// A backup starts from newer metadata if an object was deleted before it was copied.

@@ -50,7 +50,7 @@ impl Stream {
     /// created, appended to, closed or deleted. Its retention defaults to one hour.
     ///
     /// # Errors
-    /// As for [`create`](Self::create), and `invalid` below cluster version 5. A release without watches creates a plain
+    /// As for [`create`](Self::create). A release without watches creates a plain
     /// stream, and this fails with [`Error::Corrupt`].
     pub async fn create_watch(
         &self,

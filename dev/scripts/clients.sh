@@ -12,7 +12,7 @@
 #                                          namespace with only loopback. FULL=1 runs the long tests instead: every cut behind
 #                                          nginx, S2's SDKs, and ROUNDS rolling restarts at 1,000 appends a second.
 #                                          `--mode locations` runs the tests of two clusters, with 6a192bc in EARLIER_BIN
-#                                          and a2e026f in OLD_ACCOUNT_BIN
+#                                          and the previous release in OLD_ACCOUNT_BIN
 #   dev/scripts/clients.sh PROGRAM watch-kills [--streams N] [--writers N] [--kills N]
 #                                          a queue's workers and a watch's consumer instead, on a cluster under kills
 #   dev/scripts/clients.sh PROGRAM integrations

@@ -14,6 +14,9 @@ export MILLRACE_ROOT
 export MILLRACE_CACHE="${MILLRACE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/millrace}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MILLRACE_CACHE/target}"
 
+# The one release that can share a cluster or an account with this one.
+export PREVIOUS_RELEASE=d33562c
+
 # Cargo recompiles a crate whenever its features differ. These options select the same features for the program as for
 # the tests, so that they share one build; `make check` verifies that. They leave out jemalloc, which is slow to compile.
 DEV_BUILD=(--locked --workspace --no-default-features --features

@@ -34,7 +34,7 @@ forwarded=(
   'MILLRACE_FORWARDED_PROXY=haproxy dev/scripts/forwarded.sh '{api,cuts,hostile}
   'MILLRACE_FORWARDED_SUBJECT=owner dev/scripts/forwarded.sh '{stops,hostile}
   'MILLRACE_FORWARDED_SUBJECT=owner MILLRACE_FORWARDED_PROXY=haproxy dev/scripts/forwarded.sh stops'
-  'old=$(dev/scripts/release.sh a2e026f) && MILLRACE_FORWARDED_'{OWNER,FORWARDER}'=$old dev/scripts/forwarded.sh cuts'
+  'old=$(dev/scripts/release.sh "$PREVIOUS_RELEASE") && MILLRACE_FORWARDED_'{OWNER,FORWARDER}'=$old dev/scripts/forwarded.sh cuts'
 )
 
 [ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults

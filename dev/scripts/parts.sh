@@ -7,7 +7,7 @@
 #   ARM_PROGRAM   the same for the ARM64 build in `arm`
 #   ROUNDS    kills of `crash`, `bucket`, `stores`, `watch-kills` and `durable-*`; rounds of `jepsen`, `locations` and `upgrade`; random cuts of `power`
 #   SEEDS     A..B for `sim`, instead of the saved runs
-#   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
+#   RELEASE   the commit that `upgrade` starts from; default: the previous release
 #   ROLLS     how often `upgrade` switches all nodes back and forth
 #
 # A part that cannot run on this machine prints why, and exits with status 77.
@@ -175,17 +175,13 @@ part_jepsen() { ## A live cluster under kills, pauses, partitions, and clock and
   "$jepsen" live --millrace "$MILLRACE_BIN" ${ROUNDS:+--rounds "$ROUNDS"} "$@"
 }
 
-part_upgrade() { ## Rolling upgrades and rollbacks under load, from each earlier release
+part_upgrade() { ## Rolling upgrades and rollbacks under load, from the previous release
   [ -z "${MILLRACE_RELEASE:-}" ] || : "${RELEASE:?must name the commit of MILLRACE_RELEASE}"
   use_checks
-  local release old moves
-  for release in ${RELEASE:-$(ls dev/releases)}; do
-    old=$(dev/scripts/release.sh "$release")
-    # Streams move throughout, except beside 030deb2, which cannot move them.
-    case $release in 030deb2*) moves=() ;; *) moves=(--moves) ;; esac
-    "$jepsen" live --also "$old" --nemesis release --workload followers,sessions --rounds "${ROUNDS:-2}" "${moves[@]}" "$@"
-    "$jepsen" measure upgrade --also "$old" --rolls "${ROLLS:-4}" "${moves[@]}"
-  done
+  local old
+  old=$(dev/scripts/release.sh "${RELEASE:-$PREVIOUS_RELEASE}")
+  "$jepsen" live --also "$old" --nemesis release --workload followers,sessions --rounds "${ROUNDS:-2}" --moves "$@"
+  "$jepsen" measure upgrade --also "$old" --rolls "${ROLLS:-4}" --moves
   [ -n "${RELEASE:-}" ] || run_ignored_tests "needs the programs of earlier releases"
 }
 
@@ -268,7 +264,7 @@ part_locations() { ## Two clusters of one account: other suites through a forwar
   dev/scripts/deps.sh netns faults
   use_server
   earlier=$(dev/scripts/release.sh 6a192bc)
-  old_account=$(dev/scripts/release.sh a2e026f)
+  old_account=$(dev/scripts/release.sh "$PREVIOUS_RELEASE")
   ROUNDS=${ROUNDS:-1} EARLIER_BIN=$earlier OLD_ACCOUNT_BIN=$old_account \
     dev/scripts/clients.sh "$MILLRACE_BIN" durable --mode locations "$@" || status=1
   [ $# -eq 0 ] || return $status

@@ -14,50 +14,9 @@ use prost_reflect::{
     MethodDescriptor, ReflectMessage, Value,
 };
 
-/// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
-/// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 40] = [
-    "/millrace.peer.v1.Peer/Announce",
-    "millrace.admin.v1.BackupCreated.13",
-    "millrace.admin.v1.CompareStateRequest.1",
-    "millrace.admin.v1.DescribeResponse.30",
-    "millrace.admin.v1.DescribeResponse.50",
-    "millrace.admin.v1.Node.13",
-    "millrace.peer.v1.ChannelLoad.4",
-    "millrace.peer.v1.ChannelLoad.5",
-    "millrace.peer.v1.CheckTail.1",
-    "millrace.peer.v1.Ended.1",
-    "millrace.peer.v1.Granted.20",
-    "millrace.peer.v1.Granted.50",
-    "millrace.peer.v1.Granted.52",
-    "millrace.peer.v1.Granted.60",
-    "millrace.peer.v1.Granted.61",
-    "millrace.peer.v1.Granted.62",
-    "millrace.peer.v1.Granted.63",
-    "millrace.peer.v1.Granted.64",
-    "millrace.peer.v1.Granted.80",
-    "millrace.peer.v1.Granted.81",
-    "millrace.peer.v1.Granted.82",
-    "millrace.peer.v1.HeartbeatRequest.7",
-    "millrace.peer.v1.HeartbeatRequest.20",
-    "millrace.peer.v1.HeartbeatRequest.51",
-    "millrace.peer.v1.HeartbeatRequest.52",
-    "millrace.peer.v1.HeartbeatRequest.60",
-    "millrace.peer.v1.HeartbeatRequest.61",
-    "millrace.peer.v1.HeartbeatRequest.62",
-    "millrace.peer.v1.HeartbeatRequest.63",
-    "millrace.peer.v1.HeartbeatRequest.80",
-    "millrace.peer.v1.HeartbeatRequest.81",
-    "millrace.peer.v1.LinkRequest.9",
-    "millrace.peer.v1.Read.6",
-    "millrace.peer.v1.View.3",
-    "millrace.peer.v1.View.5",
-    "millrace.peer.v1.View.6",
-    "millrace.raft.v1.AppendResponse.5",
-    "millrace.raft.v1.Introduction.8",
-    "millrace.raft.v1.Introduction.9",
-    "millrace.raft.v1.Introduction.10",
-];
+/// What the previous release is told all the same, though it does not know it: fields that it may ignore, as
+/// `MESSAGE.NUMBER`, and calls that it may refuse, as `/SERVICE/METHOD`.
+const HINTS: &[&str] = &[];
 
 /// Fields of bytes that hold a message.
 const HOLDS: [(&str, &str); 4] = [

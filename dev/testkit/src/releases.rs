@@ -44,6 +44,19 @@ pub fn all() -> Vec<Release> {
     all
 }
 
+/// The one release that can share a cluster with this one. Only its `.proto` files are kept.
+pub fn previous() -> Release {
+    all()
+        .into_iter()
+        .max_by_key(|it| it.version)
+        .expect("releases are kept")
+}
+
+pub fn named(name: &str) -> Release {
+    let found = all().into_iter().find(|it| it.name == name);
+    found.unwrap_or_else(|| panic!("{name} is not kept"))
+}
+
 /// The releases with this cluster version or a later one.
 pub fn since(version: u32) -> Vec<Release> {
     let mut since = all();

@@ -2,7 +2,7 @@
 //! order of every step can be looked at.
 //!
 //! [`seal`] is the end of an epoch over three zones, [`lease`] who may answer for a channel while its owner changes,
-//! [`moves`] and [`speculation`] how a stream gets from one channel to another at cluster versions 2 and 3,
+//! [`speculation`] how a stream gets from one channel to another,
 //! [`bucket`] a standalone node's metadata log in a bucket.
 //! [`retire`] is how a channel leaves service and returns.
 //! [`explore`] visits all states of a model, breadth first, so that a counterexample is as short as can be.
@@ -16,7 +16,6 @@
 pub mod bucket;
 pub mod explore;
 pub mod lease;
-pub mod moves;
 pub mod retire;
 mod rules;
 pub mod seal;

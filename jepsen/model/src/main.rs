@@ -7,7 +7,6 @@ use clap::{Args, Parser, Subcommand, value_parser};
 use millrace_model::bucket::{self, BucketModel, COMMANDS_MAX, SNAPSHOTS_MAX};
 use millrace_model::explore::{Explored, Model, Outcome, explore};
 use millrace_model::lease::{self, LeaseModel};
-use millrace_model::moves::{self, Bounds, MovesModel, RECORDS_MAX};
 use millrace_model::retire::{self, RetireModel};
 use millrace_model::seal::{self, SealModel};
 use millrace_model::speculation::{self, SpeculationModel};
@@ -46,24 +45,13 @@ enum Command {
         #[arg(long, value_name = "RULE")]
         drop: Vec<lease::Rule>,
     },
-    /// The speculative move of a stream at cluster version 3.
+    /// The speculative move of a stream.
     Speculation {
         /// Leave a rule out; may be given more than once.
         #[arg(long, value_name = "RULE")]
         drop: Vec<speculation::Rule>,
         #[command(flatten)]
         bounds: SpeculationArgs,
-    },
-    /// The move of a stream at cluster version 2.
-    Moves {
-        /// Leave a rule out; may be given more than once.
-        #[arg(long, value_name = "RULE")]
-        drop: Vec<moves::Rule>,
-        /// Ask for what must never happen only, and not whether somebody comes to answer for the stream.
-        #[arg(long)]
-        safety_only: bool,
-        #[command(flatten)]
-        bounds: BoundsArgs,
     },
     /// How a channel closes, retires and is reopened.
     Retire {
@@ -81,23 +69,6 @@ enum Command {
     },
     /// The rules that may be left out, and what is broken without each.
     Rules,
-}
-
-/// How much happens while a stream moves.
-#[derive(Args)]
-struct BoundsArgs {
-    /// Records of the stream.
-    #[arg(long, value_name = "N", default_value_t = Bounds::DEFAULT.records, value_parser = at_most(RECORDS_MAX))]
-    records: u8,
-    /// Moves, there and back in turns.
-    #[arg(long, value_name = "N", default_value_t = Bounds::DEFAULT.moves, value_parser = at_most(9))]
-    moves: u8,
-    /// Epochs of each channel that end.
-    #[arg(long, value_name = "N", default_value_t = Bounds::DEFAULT.ends, value_parser = at_most(6))]
-    ends: u8,
-    /// Nobody deletes the stream.
-    #[arg(long)]
-    no_deletion: bool,
 }
 
 /// How much happens during a speculative move.
@@ -147,15 +118,6 @@ fn main() -> ExitCode {
         let rules = lease::Rules::without(drop);
         tell("lease", &LeaseModel { rules }, states_max)
     };
-    let moves = |drop: &[moves::Rule], progress, bounds| {
-        let rules = moves::Rules::without(drop);
-        let model = MovesModel {
-            rules,
-            bounds,
-            progress,
-        };
-        tell("moves", &model, states_max)
-    };
     let speculation = |drop: &[speculation::Rule], bounds| {
         let rules = speculation::Rules::without(drop);
         tell("speculation", &SpeculationModel { rules, bounds }, states_max)
@@ -175,9 +137,6 @@ fn main() -> ExitCode {
                 status = lease(&[]);
             }
             if status == 0 {
-                status = moves(&[], true, Bounds::DEFAULT);
-            }
-            if status == 0 {
                 status = speculation(&[], speculation::Bounds::DEFAULT);
             }
             if status == 0 {
@@ -194,19 +153,6 @@ fn main() -> ExitCode {
             no_replacement,
         }) => seal(&drop, !safety_only, !no_replacement),
         Some(Command::Lease { drop }) => lease(&drop),
-        Some(Command::Moves {
-            drop,
-            safety_only,
-            bounds,
-        }) => {
-            let bounds = Bounds {
-                records: bounds.records,
-                moves: bounds.moves,
-                ends: bounds.ends,
-                deletion: !bounds.no_deletion,
-            };
-            moves(&drop, !safety_only, bounds)
-        }
         Some(Command::Speculation { drop, bounds }) => {
             let bounds = speculation::Bounds {
                 records: bounds.records,
@@ -230,9 +176,6 @@ fn main() -> ExitCode {
             }
             for rule in lease::Rule::ALL {
                 list("lease", rule.name(), rule.says(), rule.promise(), rule.how());
-            }
-            for rule in moves::Rule::ALL {
-                list("moves", rule.name(), rule.says(), rule.promise(), rule.how());
             }
             for rule in speculation::Rule::ALL {
                 list(

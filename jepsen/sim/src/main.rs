@@ -288,11 +288,6 @@ struct RunArgs {
     #[arg(long)]
     elastic: Option<bool>,
 
-    /// The version that the cluster has from beginning to end [default: drawn from the seed; the newest if the faults are
-    /// given]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(2..=6))]
-    cluster_version: Option<u32>,
-
     /// Nodes of the cluster, or machines for the processes of a standalone node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
     nodes: u64,
@@ -398,7 +393,6 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         layout: args.layout,
         recover: args.recover,
         elastic: args.elastic,
-        cluster_version: args.cluster_version,
         nodes: args.nodes,
         pause: Duration::from_millis(args.pause_ms),
         patience: Duration::from_millis(args.patience_ms),
@@ -546,9 +540,6 @@ impl RunArgs {
         }
         if let Some(elastic) = self.elastic {
             add("--elastic", elastic.to_string());
-        }
-        if let Some(version) = self.cluster_version {
-            add("--cluster-version", version.to_string());
         }
         if let Some(name) = self.layout.and_then(|layout| layout.to_possible_value()) {
             add("--layout", name.get_name().to_owned());

@@ -4,8 +4,8 @@
 //! state names, whatever more they can. It is raised when every member can do more, and never lowered
 //! ([`crate::command::SetVersion`]).
 //!
-//! Other code asks for a [`Feature`], and only this module knows its number. What only clusters below version 3 need is in
-//! modules named `legacy`.
+//! Other code asks for a [`Feature`], and only this module knows its number. Nodes serve only from [`VERSION_MIN`] on, so
+//! features up to that version matter only to `apply`, which replays old logs, and to offline tools.
 
 use std::fmt;
 
@@ -14,6 +14,11 @@ pub struct Version(pub u32);
 
 /// The newest version that this program knows.
 pub const VERSION_MAX: Version = Version(7);
+/// The newest version of the previous release, which is the oldest one that can share a cluster with this program.
+pub const VERSION_PREVIOUS: Version = Version(6);
+/// A starting node raises a lower version to this one. It cannot be higher, because the home of an account passes no
+/// version that it has recorded for a member, and updates those records only while it serves.
+pub const VERSION_MIN: Version = Version(5);
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident since $version:literal,)*) => {
@@ -32,98 +37,36 @@ macro_rules! features {
 
 // A released version never gains a feature.
 features! {
-    /// Everything that the first release has.
+    /// Commands that every member knows, because they belong to [`VERSION_MIN`] or an earlier version.
     Base since 1,
 
-    /// Tokens are stored, and every node checks them.
-    AccessTokens since 2,
-    /// Storage classes other than `standard` and `express`.
-    ClassNames since 2,
     /// Changing delete-on-empty restarts its timer.
     EmptyTimerReset since 2,
-    /// A basin can give its streams a cipher.
-    Encryption since 2,
     /// In a basin's configuration, a field set to its default differs from an unset one.
     ExplicitDefaults since 2,
-    /// Nodes that only serve clients.
-    Frontends since 2,
-    /// A standalone node writes chunks to a log, if its store can have one.
-    StandaloneLog since 2,
-    /// Streams can move between channels.
-    StreamMoves since 2,
-    /// Usage is recorded.
-    Usage since 2,
 
-    /// Replicas compute their checksums from snapshots, outside `apply`.
-    BackgroundChecksums since 3,
-    /// One entry can create and activate a stream, or deactivate or purge many.
-    BatchedLifecycle since 3,
     /// The metadata log can be kept in the object store.
     BucketMetadata since 3,
-    /// Every node understands a list of caches.
-    CacheNodes since 3,
-    /// Channels can close, retire and reopen.
-    ChannelRetirement since 3,
-    /// Heartbeats go to the cluster port instead of the forward port.
-    ClusterPortHeartbeats since 3,
-    /// Heartbeats say how full the disks of replica stores are.
-    DiskReports since 3,
-    /// Nodes declare their number of channels and their background tasks.
-    Duties since 3,
-    /// Streams can be copied from another server.
-    Imports since 3,
-    /// Heartbeats carry a digest of the node's limits.
-    LimitDigests since 3,
-    /// Every node answers requests for chunks.
-    PeerChunks since 3,
-    /// Tokens record their issuers, and tokens, basins and streams are counted.
-    Quotas since 3,
-    /// Read links can be created.
-    ReadLinks since 3,
     /// The metadata holds the security settings.
     RecordedSecurity since 3,
-    /// New log files are salted. Earlier releases cannot open them.
-    SaltedLogs since 3,
     /// Streams move by offer, and `MoveStream` is refused.
     SpeculativeMoves since 3,
-    /// Background tasks find their work in the stream index.
-    StreamIndex since 3,
-    /// A background task removes expired tokens.
-    TokenCleanup since 3,
     /// Nodes that own channels without voting.
     Workers since 3,
-    /// A replica store can be replaced by URL.
-    ZoneRelocation since 3,
 
     /// Streams can be closed, expire and fork, and have idempotent producers.
     DurableStreams since 4,
-    /// Every node accepts SSE event IDs that identify their stream.
-    TaggedEventIds since 4,
 
-    /// One entry can expire the records of many streams, or delete or close many streams.
-    BatchedEndings since 5,
-    /// One entry can renew the TTLs of many streams.
-    BatchedRenewals since 5,
     /// A deleted stream counts toward its basin's limit while forks hold its name.
     CountedForkSources since 5,
     /// The stream index lists the streams with many segments.
     IndexedLongStreams since 5,
     /// Ensuring a stream without a retention policy does not shorten the retention of its records.
     KeptRetention since 5,
-    /// Clusters can join an account.
-    Locations since 5,
     /// Changes to a large table of producers have a row of their own.
     ProducerChanges since 5,
-    /// The metadata records which objects compaction has sorted.
-    RecordedSorting since 5,
-    /// The metadata records when the cluster was available.
-    RecordedUptime since 5,
     /// Any stream can get a new offset tag, also by a repair.
     RenewedTags since 5,
-    /// Small writes to another node's disk share one long-lived call.
-    StreamedDiskWrites since 5,
-    /// Streams can be watches.
-    Watches since 5,
 
     /// The metadata records the uptime of each storage class.
     ClassUptime since 6,

@@ -8,9 +8,8 @@ use crate::error::MetaError;
 use crate::store::sums::Sum;
 
 impl Meta {
-    /// Like [`Meta::compare_state`], but every replica sums a snapshot while it goes on applying entries. Needs
-    /// [`BackgroundChecksums`](millrace_metadata::version::Feature::BackgroundChecksums).
-    /// Other replicas may still be summing when this returns: see [`Meta::state_sums`].
+    /// Has every replica compute the checksum of a snapshot while it goes on applying entries, and returns the leader's.
+    /// A replica with another checksum fails. Others may still be computing when this returns: see [`Meta::state_sums`].
     ///
     /// # Errors
     ///

@@ -27,7 +27,6 @@ mod check;
 mod core;
 mod feeds;
 mod formation;
-mod legacy;
 mod linearizer;
 mod membership;
 mod metrics;
@@ -79,7 +78,7 @@ pub use self::router::Leadership;
 pub use self::runtime::GroupRuntime;
 pub use self::slot::MemberSlot;
 pub use self::standalone::{Log, StandaloneOptions};
-pub use self::upgrade::{Asked, Upgrade};
+pub use self::upgrade::{Asked, StartStep, Upgrade};
 pub use crate::bucket::{Clock, StoreLease, StoreLog, Thresholds};
 pub use crate::store::blocking::Blocking;
 pub use crate::store::costs::{ApplyCosts, CommandCost, ROWS_READ, ROWS_WRITTEN};
@@ -295,7 +294,6 @@ impl Meta {
     /// Hands a command to the batcher and waits until the log has decided it.
     async fn submit(&self, command: Command, deadline: Instant, forwarded: bool) -> Result<Decided, Undone> {
         let name = command.name();
-        let command = self.without_outdated_records(command)?;
         let bytes = encoded_len(&command);
         if bytes > COMMAND_BYTES_MAX {
             let why = format!("a command must be at most {COMMAND_BYTES_MAX} bytes (got {bytes})");

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_metadata::codec::DecodeError;
-use millrace_metadata::command::Command;
 use millrace_metadata::refused::Refused;
 use tokio::time::Instant;
 
@@ -15,7 +14,6 @@ use crate::codec::forward;
 use crate::error::MetaError;
 use crate::identity::{Caller, Fenced, Introduction, Known};
 use crate::network::{self, Call, IncomingSnapshot};
-use crate::outcome::Decided;
 use crate::outcome::Undone;
 
 impl Meta {
@@ -41,15 +39,9 @@ impl Meta {
             Call::Propose => {
                 let (commands, budget) = forward::decode_propose(request).map_err(bad)?;
                 let deadline = Instant::now() + budget.min(self.shared.timing.propose_timeout);
-                let all = commands.into_iter().map(|command| async move {
-                    match self.too_late(&command).await {
-                        Some(refused) => Ok(Decided {
-                            answer: Err(refused),
-                            index: self.applied_index(),
-                        }),
-                        None => self.submit(command, deadline, true).await,
-                    }
-                });
+                let all = commands
+                    .into_iter()
+                    .map(|command| self.submit(command, deadline, true));
                 let answers = futures::future::join_all(all).await;
                 Ok(forward::encode_answers(&answers))
             }
@@ -88,32 +80,6 @@ impl Meta {
         match &self.shared.knowledge {
             Some(knowledge) => knowledge.request(message, request).into(),
             None => request.into(),
-        }
-    }
-
-    /// Refuses the deletion of a stream or basin that is gone, before it gets into the log. Its name may belong to
-    /// another one by now. Replicas of this release find that out themselves, but those of the release before go by the
-    /// name.
-    async fn too_late(&self, command: &Command) -> Option<Refused> {
-        let (stream, basin) = match command {
-            Command::DeleteStream(c) => (c.id, None),
-            Command::DeleteBasin(c) => (None, c.id),
-            _ => return None,
-        };
-        if stream.is_none() && basin.is_none() {
-            return None;
-        }
-        // A member that does not lead knows no better, and sends the command back.
-        self.confirm_leadership().await.ok()?;
-        let state = self.state();
-        match command {
-            Command::DeleteStream(c) if state.stream_by_id(stream?).ok()?.is_none() => {
-                Some(Refused::StreamNotFound(c.name.clone()))
-            }
-            Command::DeleteBasin(c) if state.basin(&c.name).ok()?.map(|found| found.id) != basin => {
-                Some(Refused::BasinNotFound(c.name.clone()))
-            }
-            _ => None,
         }
     }
 

@@ -8,7 +8,7 @@ use millrace_metadata::command::{Command, SetVersion};
 use millrace_metadata::record::account::Account;
 use millrace_metadata::record::is_transient;
 use millrace_metadata::refused::Refused;
-use millrace_metadata::version::{Release, TooNew, Version};
+use millrace_metadata::version::{Release, TooNew, VERSION_MIN, VERSION_PREVIOUS, Version};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -37,7 +37,47 @@ pub struct Asked {
     pub answer: Result<Introduction, String>,
 }
 
+/// What a starting node does about the cluster version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StartStep {
+    Continue,
+    /// Propose [`VERSION_MIN`].
+    Raise,
+    /// Too few voters have answered.
+    Wait,
+    /// With the message for the operator.
+    Exit(String),
+}
+
 impl Upgrade {
+    /// Nodes serve only from [`VERSION_MIN`] on, and only beside the previous release or a later one.
+    ///
+    /// A majority of the voters is enough to raise the version, because a dead voter cannot be removed while no node
+    /// serves. A member that the version already shuts out can do no harm, and stops nobody.
+    pub fn start_step(&self) -> StartStep {
+        let too_old = self.members.iter().find_map(|asked| {
+            let release = &asked.answer.as_ref().ok()?.release;
+            (self.version..VERSION_PREVIOUS)
+                .contains(&release.version_max)
+                .then_some((asked.member.node, release))
+        });
+        if let Some((node, Release { name, .. })) = too_old {
+            let name = if name.is_empty() { "an old release" } else { name };
+            return StartStep::Exit(format!(
+                "node {node} runs {name}, which cannot share a cluster with this release. Stop all such nodes and \
+                 start them with this release, or upgrade to d33562c first. The cluster version is unchanged"
+            ));
+        }
+        let voters = || self.members.iter().filter(|asked| asked.member.voter);
+        if self.version >= VERSION_MIN {
+            StartStep::Continue
+        } else if 2 * voters().filter(|asked| asked.answer.is_ok()).count() > voters().count() {
+            StartStep::Raise
+        } else {
+            StartStep::Wait
+        }
+    }
+
     /// The newest version that a member knows.
     pub fn newest(&self) -> Version {
         let answers = self.members.iter().filter_map(|asked| asked.answer.as_ref().ok());
@@ -204,15 +244,8 @@ impl Meta {
         if needs <= version {
             return Ok(());
         }
-        let what = match (command.cipher(), command.class_name()) {
-            (Some(cipher), _) => format!("encryption with {}", cipher.name()),
-            (None, Some(name)) => {
-                format!("the storage class {name:?} is neither \"standard\" nor \"express\", and")
-            }
-            (None, None) => command.to_string(),
-        };
         let why = format!(
-            "{what} needs version {needs} of the cluster, which is at version {version}: once every \
+            "{command} needs version {needs} of the cluster, which is at version {version}: once every \
              node runs a release that supports it, finalize the upgrade with `millrace cluster upgrade \
              finalize`"
         );
@@ -233,4 +266,74 @@ impl Meta {
 
 fn refused(why: String) -> Undone {
     MetaError::from(Refused::Invalid(why)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::NodeId;
+
+    use super::*;
+    use crate::identity::Identity;
+
+    /// Three voters and a learner, each with the newest version that it knows, or 0 if it does not answer.
+    fn step(version: u32, known: [u32; 4]) -> StartStep {
+        let asked = |(node, known)| Asked {
+            member: Member {
+                node: NodeId(node),
+                address: String::new(),
+                voter: node <= 3,
+                directory: None,
+            },
+            answer: match known {
+                0 => Err("no answer".into()),
+                _ => Ok(Introduction {
+                    identity: Identity {
+                        cluster: None,
+                        node: NodeId(node),
+                        directory: None,
+                    },
+                    initialized: true,
+                    members: Vec::new(),
+                    peers: Vec::new(),
+                    known: Vec::new(),
+                    release: Release {
+                        name: format!("release-{known}"),
+                        version_max: Version(known),
+                    },
+                    incarnation: None,
+                }),
+            },
+        };
+        let upgrade = Upgrade {
+            version: Version(version),
+            members: (1..).zip(known).map(asked).collect(),
+            account: None,
+        };
+        upgrade.start_step()
+    }
+
+    #[test]
+    fn a_majority_of_the_voters_raises_a_version_below_the_minimum() {
+        assert_eq!(step(1, [7, 6, 0, 0]), StartStep::Raise);
+        assert_eq!(step(4, [7, 7, 7, 7]), StartStep::Raise);
+        assert_eq!(step(4, [7, 0, 0, 7]), StartStep::Wait);
+        assert_eq!(step(5, [7, 0, 0, 0]), StartStep::Continue);
+    }
+
+    #[test]
+    fn a_release_before_the_previous_one_stops_the_node_unless_it_is_shut_out() {
+        for (version, old) in [(1, 1), (1, 5), (4, 4), (5, 5)] {
+            for (known, node) in [([7, old, 7, 0], 2), ([7, 7, 7, old], 4)] {
+                let StartStep::Exit(why) = step(version, known) else {
+                    panic!("{known:?} at version {version}");
+                };
+                assert!(
+                    why.starts_with(&format!("node {node} runs release-{old},")),
+                    "{why}"
+                );
+            }
+        }
+        assert_eq!(step(5, [7, 7, 4, 0]), StartStep::Continue);
+        assert_eq!(step(6, [7, 7, 5, 0]), StartStep::Continue);
+    }
 }

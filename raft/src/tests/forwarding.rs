@@ -84,7 +84,7 @@ fn empty_messages_mean_success_and_the_first_release() {
 
 /// Replicas of the release before would delete the successor: they go by the name.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deletion_that_was_held_up_until_its_stream_is_gone_does_not_reach_the_log() {
+async fn a_deletion_that_was_held_up_until_its_stream_is_gone_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId(1))).await;
     let meta = meta.unwrap();
@@ -101,14 +101,12 @@ async fn a_deletion_that_was_held_up_until_its_stream_is_gone_does_not_reach_the
     meta.propose(delete_stream("s")).await.unwrap();
     meta.propose(PurgeStream { stream: StreamId(1) }).await.unwrap();
     meta.propose(create_stream("s", 2)).await.unwrap();
-    let before = meta.applied_index();
     let answer = async |request| {
         let answers = meta.serve(Call::Propose, request).await.unwrap();
         decode_answers(&answers).unwrap().remove(0).unwrap().answer
     };
     let refused = answer(&held_up).await.unwrap_err();
     assert_eq!(refused, Refused::StreamNotFound(stream_name("s")));
-    assert_eq!(meta.applied_index(), before);
     answer(&delete(2)).await.unwrap();
     meta.shutdown().await;
 }

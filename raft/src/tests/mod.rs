@@ -9,7 +9,6 @@ mod forwarding;
 mod keep;
 mod keep_scripts;
 mod kept;
-mod legacy;
 mod power;
 mod reader;
 mod replicas;

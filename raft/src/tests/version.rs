@@ -4,18 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use millrace_api::config::{BasinConfig, BasinReconfiguration, Cipher, Patch};
 use millrace_api::id::{BasinId, NodeId};
-use millrace_api::name::ClassName;
 use millrace_metadata::codec::Proto;
-use millrace_metadata::command::{
-    Command, CreateStream, Probe, PurgeBasin, ReconfigureBasin, SetAccount, SetVersion,
-};
+use millrace_metadata::command::{Command, Probe, PurgeBasin, SetAccount, SetVersion};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::refused::Refused;
 use millrace_metadata::state::keys::Family;
 use millrace_metadata::state::kv::Read;
-use millrace_metadata::version::{VERSION_MAX, Version};
+use millrace_metadata::version::{VERSION_MAX, VERSION_PREVIOUS, Version};
 use millrace_testkit::known::{Known, Seen};
 use millrace_testkit::releases;
 use proptest::strategy::{Strategy, ValueTree};
@@ -32,8 +28,8 @@ use crate::outcome::Undone;
 use crate::store::blocking::Blocking;
 use crate::store::dir::{MetaDir, Owner};
 use crate::store::machine::Machine;
-use crate::testing::harness::{Model, create_basin, create_stream};
-use crate::testing::{moves, random};
+use crate::testing::harness::Model;
+use crate::testing::random;
 
 /// Commands that are held against what releases know.
 const COMMANDS: usize = 5000;
@@ -142,107 +138,24 @@ fn a_refused_version_does_not_shut_out_the_earlier_release() {
 
 /// Finds fields that commands got later, where nobody has said so.
 #[test]
-fn every_release_knows_the_commands_of_its_version() {
+fn the_previous_release_knows_the_commands_of_its_version() {
     let drawn = proptest::collection::vec(random::command(), COMMANDS);
     let drawn = drawn.new_tree(&mut TestRunner::deterministic()).unwrap();
     let mut commands = drawn.current();
     commands.retain(|command| !matches!(command, Command::SetVersion(_)));
-    for release in releases::all() {
-        let known = Known::read(&[release.path("proto")]);
-        let mut seen = Seen::default();
-        for command in commands
-            .iter()
-            .filter(|it| it.needs() <= Version(release.version))
-        {
-            let message = known.message("millrace.raft.v1.Command");
-            known.look(message, &command.to_proto().encode_to_vec(), &mut seen);
-        }
-        assert!(
-            seen.unknown.is_empty(),
-            "{} does not know {:?}",
-            release.name,
-            seen.unknown
-        );
+    let release = releases::previous();
+    assert_eq!(Version(release.version), VERSION_PREVIOUS);
+    let (known, mut seen) = (Known::read(&[release.path("proto")]), Seen::default());
+    for command in commands.iter().filter(|it| it.needs() <= VERSION_PREVIOUS) {
+        let message = known.message("millrace.raft.v1.Command");
+        known.look(message, &command.to_proto().encode_to_vec(), &mut seen);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_storage_class_by_another_name_waits_for_the_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId(1))).await;
-    let meta = meta.unwrap();
-    meta.propose(create_basin(BasinConfig::default())).await.unwrap();
-    let class_name = Some(ClassName::new("cold").unwrap());
-    let create = CreateStream {
-        class_name: class_name.clone(),
-        ..create_stream("s", 1)
-    };
-    let refused = meta.propose(create.clone()).await.unwrap_err();
-    assert!(!refused.may_have_happened(), "{refused:?}");
-    let said = refused.to_string();
-    for part in ["\"cold\"", "needs version 2", "cluster upgrade finalize"] {
-        assert!(said.contains(part), "{said}");
-    }
-    meta.propose(set(2)).await.unwrap();
-    let made = meta.propose(create).await.unwrap();
-    assert_eq!(made.stream.class_name, class_name);
-    meta.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn encryption_waits_for_the_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId(1))).await;
-    let meta = meta.unwrap();
-    let encrypted = create_basin(BasinConfig {
-        stream_cipher: Some(Cipher::Aegis256),
-        ..BasinConfig::default()
-    });
-    let change = |stream_cipher| ReconfigureBasin {
-        name: encrypted.name.clone(),
-        change: BasinReconfiguration {
-            stream_cipher,
-            ..BasinReconfiguration::default()
-        },
-        class_name: None,
-    };
-    let plain = create_basin(BasinConfig::default());
-    let refused = meta.propose(encrypted.clone()).await.unwrap_err().to_string();
-    for part in [
-        "encryption with aegis-256 needs version 2",
-        "cluster upgrade finalize",
-    ] {
-        assert!(refused.contains(part), "{refused}");
-    }
-    meta.propose(plain).await.unwrap();
-    let refused = meta.propose(change(Patch::Set(Cipher::Aes256Gcm))).await;
-    assert!(refused.unwrap_err().to_string().contains("aes-256-gcm"));
-    meta.propose(change(Patch::Clear)).await.unwrap();
-    meta.propose(set(2)).await.unwrap();
-    let changed = meta.propose(change(Patch::Set(Cipher::Aes256Gcm))).await.unwrap();
-    assert_eq!(changed.basin.config.stream_cipher, Some(Cipher::Aes256Gcm));
-    meta.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_move_waits_for_the_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId(1))).await;
-    let meta = meta.unwrap();
-    let (_, command) = moves::flushed();
-    let before = meta.applied_index();
-    let refused = meta.propose(command.clone()).await.unwrap_err();
-    assert!(!refused.may_have_happened(), "{refused:?}");
-    let said = refused.to_string();
     assert!(
-        said.starts_with("MoveStream needs version 2 of the cluster"),
-        "{said}"
+        seen.unknown.is_empty(),
+        "{} does not know {:?}",
+        release.name,
+        seen.unknown
     );
-    assert_eq!(meta.applied_index(), before, "it is not in the log");
-    meta.propose(set(2)).await.unwrap();
-    let decided = meta.propose(command).await;
-    assert!(matches!(decided, Err(MetaError::Refused(Refused::StreamGone))));
-    meta.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,7 +170,7 @@ async fn a_command_that_is_newer_than_the_cluster_does_not_get_into_the_log() {
     assert!(!refused.may_have_happened(), "{refused:?}");
     let said = refused.to_string();
     assert!(
-        said.contains("Probe needs version 2") && said.contains("cluster upgrade finalize"),
+        said.contains("Probe needs version 6") && said.contains("cluster upgrade finalize"),
         "{said}"
     );
 
@@ -279,10 +192,10 @@ async fn a_command_that_is_newer_than_the_cluster_does_not_get_into_the_log() {
         !unknown.may_have_happened(),
         "this member could not follow: {unknown:?}"
     );
-    meta.propose(set(2)).await.unwrap();
+    meta.propose(set(6)).await.unwrap();
     meta.propose(probe(false)).await.unwrap();
     let refused = meta.propose(probe(true)).await.unwrap_err().to_string();
-    assert!(refused.contains("needs version 3"), "a field is newer: {refused}");
+    assert!(refused.contains("needs version 7"), "a field is newer: {refused}");
     assert_eq!(meta.applied_index(), before + 3);
     meta.shutdown().await;
 }

@@ -372,7 +372,6 @@ async fn a_member_that_was_away_for_long_comes_back_by_snapshot() {
         back.state().checksum().unwrap(),
         members[0].state().checksum().unwrap()
     );
-    back.compare_state().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -215,11 +215,9 @@ impl Pending {
     /// What is left to wait for, according to a newer record of the stream.
     fn given(self, record: &StreamRecord) -> Option<Self> {
         let channel = Self::of(record)?.channel;
-        let is_done = self.tail.is_some_and(|tail| {
-            record.tail.seq_num >= tail
-                || planted(Bug::BackupUnflushed)
-                || (channel != self.channel && planted(Bug::BackupForgetsMoved))
-        });
+        let is_done = self
+            .tail
+            .is_some_and(|tail| record.tail.seq_num >= tail || planted(Bug::BackupUnflushed));
         (!is_done).then_some(Self { channel, ..self })
     }
 }

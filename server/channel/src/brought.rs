@@ -1,5 +1,5 @@
-//! What a stream brings along when it comes from another channel, by way of the metadata. From cluster version 3 on, that
-//! is only the table of its writers.
+//! What a stream brings along when it comes from another channel, by way of the metadata. That is the table of its
+//! writers. A row that a move at cluster version 2 has left can also hold the only copy of acknowledged records.
 
 use bytes::Bytes;
 use millrace_api::position::SeqNum;

@@ -4,10 +4,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use futures::future::join_all;
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_metadata::command::{BULK_STREAMS_MAX, CloseStreamlet, CloseStreamlets, Command};
-use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 
 use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
@@ -81,14 +79,7 @@ impl ChannelTask {
         }
         let meta = self.meta.clone();
         self.waiting.spawn(async move {
-            if meta
-                .version()
-                .is_ok_and(|version| version.has(Feature::BatchedEndings))
-            {
-                close(&meta, CloseStreamlets { streams }.into()).await;
-            } else {
-                join_all(streams.into_iter().map(|one| close(&meta, one.into()))).await;
-            }
+            close(&meta, CloseStreamlets { streams }.into()).await;
             JobDone::Closed
         });
     }

@@ -59,23 +59,13 @@ impl Flushing {
 }
 
 impl ChannelTask {
-    /// When the next flush has to begin. None does when a stream is about to leave with what is in chunks: it would have to
-    /// wait for the end of the flush.
-    pub(super) fn flush_deadline(&mut self, now: Instant) -> Option<Instant> {
-        if self.is_about_to_ask() {
-            None
-        } else {
-            self.state.flush_deadline(now)
-        }
-    }
-
     /// Lets the flush under way commit if its chunks are durable by now, and begins a flush if one is due.
     pub(super) fn flush_if_due(&mut self, now: Instant) {
         let awaits = &mut self.flushing.awaits;
         if let Some((_, durable)) = awaits.take_if(|(slot, _)| self.state.is_acknowledged(*slot)) {
             durable.cancel();
         }
-        if self.flush_deadline(now).is_none_or(|due| due > now) {
+        if self.state.flush_deadline(now).is_none_or(|due| due > now) {
             return;
         }
         let plan = self.state.begin_flush(now);
@@ -88,7 +78,7 @@ impl ChannelTask {
 
     /// Whether no flush is under way, and it is not the turn of one that is due.
     pub(super) fn may_flush_own(&mut self, now: Instant) -> bool {
-        let others_held = self.flush_deadline(now).is_none();
+        let others_held = self.state.flush_deadline(now).is_none();
         self.state.may_flush_own(others_held)
     }
 

@@ -154,7 +154,7 @@ impl ChannelHandle {
     }
 
     /// The durable tail. Also starts a flush if the stream needs one, without waiting for it. It neither activates the
-    /// stream nor keeps it active. An owner of an earlier release treats this as [`Self::check_tail`].
+    /// stream nor keeps it active.
     pub async fn flush(&self, stream: StreamId) -> Result<StreamPosition, Refusal> {
         self.tail(stream, true).await
     }
@@ -207,7 +207,7 @@ impl ChannelHandle {
         pending.await.unwrap_or(Err(Refusal::Unknown))
     }
 
-    /// Has the channel speculate from the cut on. Without a cut, asks whether it would. From cluster version 3 on.
+    /// Has the channel speculate from the cut on. Without a cut, asks whether it would.
     pub async fn offer(
         &self,
         stream: StreamId,

@@ -38,7 +38,6 @@ mod grouping;
 pub mod handle;
 pub mod index;
 pub mod lease;
-pub mod legacy;
 pub mod loads;
 pub mod log;
 pub mod losses;

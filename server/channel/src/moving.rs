@@ -1,10 +1,8 @@
-//! Takes orders to move a stream. [`speculation`](super::speculation) carries them out, or
-//! [`legacy`](super::legacy) below cluster version 3.
+//! Takes orders to move a stream. [`speculation`](super::speculation) carries them out.
 
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, Epoch, StreamId};
-use millrace_metadata::version::{Feature, Version};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -12,7 +10,7 @@ use super::message::Refusal;
 use super::move_trace::MoveTrace;
 use super::task::ChannelTask;
 
-/// Streams that may be leaving one channel at a time, from cluster version 3 on.
+/// Streams that may be leaving one channel at a time.
 pub const MOVES_MAX: usize = 64;
 /// How long a flush may take before appends wait.
 pub(super) const PREPARE_MAX: Duration = Duration::from_secs(10);
@@ -47,30 +45,20 @@ impl ChannelTask {
     /// Takes an order for a stream that is open here.
     pub(super) fn begin_move(&mut self, mut order: Order, now: Instant) {
         order.trace = MoveTrace::begin(order.stream, self.id, order.to);
-        let version = self.meta.version().unwrap_or(Version::FIRST);
-        let why = match (self.state.streamlet(order.stream), self.refuses(&order, version)) {
+        let why = match (self.state.streamlet(order.stream), self.refuses(&order)) {
             (None, _) => Refusal::NotHere { applied: 0 },
             (Some(_), Some(why)) => not_moved(&why),
-            (Some(streamlet), None) if version.has(Feature::SpeculativeMoves) => {
-                let streamlet = streamlet.id;
-                return self.depart(order, streamlet, now);
-            }
-            (Some(streamlet), None) => {
-                let tail = streamlet.tail().seq_num;
-                return self.moving.begin(order, tail, now);
-            }
+            (Some(streamlet), None) => return self.depart(order, streamlet.id, now),
         };
         order.answer(Err(why));
     }
 
     /// Why the order cannot be carried out now. What is refused for good is refused here: afterwards it
     /// would mean that the group knows the stream otherwise than its owner.
-    fn refuses(&self, order: &Order, version: Version) -> Option<String> {
+    fn refuses(&self, order: &Order) -> Option<String> {
         let (state, to) = (self.meta.state(), order.to);
         let class = |channel| state.channel(channel).ok().flatten().map(|record| record.class);
-        if self.moving.is_under_way() {
-            Some("another stream on its channel is being moved; retry later".into())
-        } else if self.departures.contains(order.stream) {
+        if self.departures.contains(order.stream) {
             Some("it is already being moved; retry later".into())
         } else if self.departures.len() >= MOVES_MAX {
             Some(format!(
@@ -78,12 +66,6 @@ impl ChannelTask {
             ))
         } else if to == self.id {
             Some("it is already on the target channel".into())
-        } else if !version.has(Feature::StreamMoves) {
-            Some(format!(
-                "moving streams requires cluster version {} (the cluster is at version {version}); run \
-                 `millrace cluster upgrade` for the next steps",
-                Feature::StreamMoves.since()
-            ))
         } else if class(to) != class(self.id) {
             Some(format!("channel {to} has a different storage class"))
         } else {

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::admission::Permit;
 use super::gate::Backlog;
 use super::message::Refusal;
-use super::unsent::{NeverLeft, Note, Outline, Unsent, of_streamlet};
+use super::unsent::{NeverLeft, Note, Unsent, of_streamlet};
 use crate::message::AppendAck;
 use crate::state::ChannelLimits;
 
@@ -249,14 +249,7 @@ impl Pipeline {
         Some(chunk)
     }
 
-    /// Describes what is not acknowledged yet of a streamlet, in its order.
-    pub fn outlines(&self, streamlet: StreamletId) -> impl Iterator<Item = Outline<'_>> {
-        let not_sent = self.closed.iter().chain([&self.open]);
-        let not_sent = not_sent.flat_map(move |chunk| chunk.frames.outlines(streamlet));
-        self.sent_of(streamlet).map(Outline::of).chain(not_sent)
-    }
-
-    /// Copies these frames for another channel. Their appends can no longer be answered with "not applied".
+    /// Copies the streamlet's unacknowledged frames for a flush, in their order. Their appends can no longer be answered with "not applied".
     pub fn export(&mut self, streamlet: StreamletId) -> Vec<Frame> {
         let mut frames = self.sent_of(streamlet).map(|note| note.frame.clone()).collect();
         for chunk in self.closed.iter_mut().chain([&mut self.open]) {

@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use millrace_api::id::StreamId;
 use millrace_metadata::command::{BULK_STREAMS_MAX, Command, DeactivateStream, DeactivateStreams};
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use tokio::time::Instant;
@@ -81,7 +79,7 @@ impl ChannelTask {
             self.waiting.resting.groups += 1;
             let meta = self.meta.clone();
             self.waiting.spawn(async move {
-                deactivate_group(&meta, group).await;
+                decide(&meta, DeactivateStreams { streams: group }.into()).await;
                 JobDone::Rested(streams)
             });
         }
@@ -110,17 +108,6 @@ impl ChannelTask {
             decide(&meta, command.into()).await;
             JobDone::Look { stream }
         });
-    }
-}
-
-async fn deactivate_group(meta: &Meta, streams: Vec<DeactivateStream>) {
-    if meta
-        .version()
-        .is_ok_and(|version| version.has(Feature::BatchedLifecycle))
-    {
-        decide(meta, DeactivateStreams { streams }.into()).await;
-    } else {
-        join_all(streams.into_iter().map(|one| decide(meta, one.into()))).await;
     }
 }
 

@@ -321,14 +321,6 @@ impl Streamlet {
         self.cut != self.flushed
     }
 
-    /// The durable frames that are in no segment, if all of them are in memory.
-    pub fn unflushed(&self) -> Option<impl Iterator<Item = &Frame>> {
-        let flushed = self.flushed.seq_num;
-        let from = self.recent.partition_point(|frame| end_seq(frame) <= flushed);
-        let begins = self.recent.get(from).map(|frame| frame.header.first_seq);
-        (begins.unwrap_or(self.durable.seq_num) == flushed).then(|| self.recent.range(from..))
-    }
-
     /// Whether the next flush has nothing of the stream.
     pub fn is_cut(&self) -> bool {
         self.cut.seq_num >= self.durable.seq_num
@@ -415,15 +407,6 @@ impl Streamlet {
             has_first_append: self.has_first_append,
             // Flushes have taken them along with the records.
             producers: None,
-        }
-    }
-
-    /// What the metadata keep of a stream that moves to another channel with all that is in no segment.
-    pub fn leaving(&self) -> StreamletStart {
-        StreamletStart {
-            tail: self.flushed,
-            forgotten: self.writers.forgotten().min(self.flushed.seq_num),
-            ..self.standing()
         }
     }
 
@@ -673,11 +656,6 @@ impl Streamlet {
                 fencing: self.fencing.clone(),
             })
         })
-    }
-
-    /// See [`Trims::spares_until`].
-    pub fn spares_until(&self, now: Instant, grace: TrimGrace) -> Option<Instant> {
-        self.trims.spares_until(now, grace)
     }
 
     /// See [`Trims::was_unreadable`].

@@ -40,7 +40,6 @@ use super::deleted::Deleted;
 use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
 use super::grouping::Grouping;
-use super::legacy::moving::{Decided, Moving};
 use super::message::{Append, Refusal, Request};
 use super::resting::Resting;
 use super::speculation::departures::{Departures, Progress, Ticket};
@@ -108,7 +107,6 @@ pub struct ChannelTask {
     pub usage: Usage,
     pub watching: Watching,
     pub waiting: Waiting,
-    pub moving: Moving,
     pub departures: Departures,
     pub router: Router,
     pub flushing: Flushing,
@@ -137,10 +135,6 @@ pub struct Waiting {
 impl Waiting {
     pub(super) fn take_appends(&mut self, stream: StreamId) -> Vec<Append> {
         self.appends.take(stream)
-    }
-
-    pub(super) fn queue(&mut self, append: Append, now: Instant) {
-        self.appends.push(append, now);
     }
 
     /// Keeps a request until a chunk is durable, a flush ends, or a move to this channel is decided.
@@ -188,8 +182,6 @@ pub(super) enum JobDone {
     Rested(Vec<StreamId>),
     /// A group of deleted streams is closed.
     Closed,
-    /// The group has decided the move under way.
-    Moved(Decided),
     /// A speculative move out of this channel has made progress.
     Departure(Ticket, Progress),
     /// One into this channel is decided.
@@ -311,7 +303,6 @@ impl ChannelTask {
             self.relieve_if_crowded(now);
             self.go_on(now);
             self.write_chunks(now);
-            self.move_on(now);
             self.advance_departures(now);
             self.flush_if_due(now);
             self.carry_out();
@@ -335,8 +326,7 @@ impl ChannelTask {
         let others = [
             write,
             appends,
-            self.flush_deadline(now),
-            self.moving.deadline(),
+            self.state.flush_deadline(now),
             self.departures_deadline(now),
         ];
         others.into_iter().flatten().fold(idle_at, Instant::min)
@@ -441,11 +431,8 @@ impl ChannelTask {
             return self.waiting.until_arrival(request);
         }
         match request {
-            Request::Append(append) => match self.moving.hold(append) {
-                None => {}
-                Some(append) if self.takes_at_once(&append, now) => self.append(append, now, now_ms),
-                Some(append) => self.waiting.appends.push(append, now),
-            },
+            Request::Append(append) if self.takes_at_once(&append, now) => self.append(append, now, now_ms),
+            Request::Append(append) => self.waiting.appends.push(append, now),
             Request::Move(order) => self.begin_move(order, now),
             Request::Offer(_) => request.refuse(Refusal::Invalid("the stream is open there already".into())),
             Request::Read(read) => self.state.read(read, now),
@@ -614,7 +601,6 @@ impl ChannelTask {
             }
             JobDone::Rested(streams) => self.group_rested(streams, now),
             JobDone::Closed => self.close_next_group(),
-            JobDone::Moved(decided) => return self.move_decided(decided, now),
             JobDone::Departure(ticket, progress) => return self.departure_progressed(ticket, progress, now),
             JobDone::Arrival(stream, verdict) => return self.arrival_decided(stream, verdict, now),
             JobDone::Nothing => {}
@@ -711,8 +697,7 @@ impl ChannelTask {
         idle_since: Instant,
         now: Instant,
     ) -> Option<DeactivateStream> {
-        if self.waiting.appends.holds(stream) || self.moving.is_of(stream) || self.departures.contains(stream)
-        {
+        if self.waiting.appends.holds(stream) || self.departures.contains(stream) {
             return None;
         }
         let standing = self.state.deactivate(stream, idle_since, now)?;
@@ -776,7 +761,7 @@ impl ChannelTask {
     }
 
     /// Hands chunks to the writer without waiting for anything: at least one, if there is a place for it.
-    pub(super) fn write_all(&mut self) {
+    fn write_all(&mut self) {
         if let Some(due) = self.state.write_deadline() {
             self.write_chunks(due);
         }
@@ -796,9 +781,6 @@ impl ChannelTask {
             }
         }
         self.departures.end();
-        for append in self.moving.end() {
-            Request::Append(append).refuse(Refusal::Stopped);
-        }
         while let Some(append) = self.waiting.appends.next() {
             Request::Append(append).refuse(Refusal::Stopped);
         }

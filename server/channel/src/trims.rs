@@ -144,7 +144,7 @@ impl Trims {
     }
 
     /// Until when the last trim spares records of its own batch; `None` if it does not any more.
-    pub fn spares_until(&self, now: Instant, grace: TrimGrace) -> Option<Instant> {
+    fn spares_until(&self, now: Instant, grace: TrimGrace) -> Option<Instant> {
         let young = self
             .young
             .as_ref()

@@ -5,9 +5,8 @@
 //! are private, and both ways out destroy the [`NeverLeft`] that such an answer needs. A new way out has to be added here
 //! and must do the same.
 
-use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{StreamId, StreamletId};
-use millrace_wal::{ChunkBuilder, Frame, FrameHeader};
+use millrace_wal::{ChunkBuilder, Frame};
 
 use super::streamlet::Commanded;
 
@@ -70,16 +69,11 @@ impl Unsent {
         self.notes.len()
     }
 
-    /// Describes the streamlet's frames without giving access to their records.
-    pub fn outlines(&self, streamlet: StreamletId) -> impl Iterator<Item = Outline<'_>> {
-        of_streamlet(&self.notes, streamlet).map(Outline::of)
-    }
-
-    /// Copies the streamlet's frames for another channel. From now on its appends may be applied there.
+    /// Copies the streamlet's frames for the flush of a move. From now on its appends may be applied.
     pub fn export(&mut self, streamlet: StreamletId, to: &mut Vec<Frame>) {
         let before = to.len();
         to.extend(of_streamlet(&self.notes, streamlet).map(|note| note.frame.clone()));
-        if to.len() > before && !planted(Bug::MovedAsRefused) {
+        if to.len() > before {
             self.never_left = None;
         }
     }
@@ -92,26 +86,6 @@ impl Unsent {
     /// Drops the chunk. Returns the proof if nothing of it has left the channel.
     pub fn discard(self) -> Option<NeverLeft> {
         self.never_left
-    }
-}
-
-/// A frame without its records.
-#[derive(Clone, Copy)]
-pub struct Outline<'a> {
-    pub header: &'a FrameHeader,
-    /// Its encoded size.
-    pub len: usize,
-    /// See [`Note::is_new`].
-    pub is_new: bool,
-}
-
-impl<'a> Outline<'a> {
-    pub fn of(note: &'a Note) -> Self {
-        Self {
-            header: &note.frame.header,
-            len: note.frame.bytes.len(),
-            is_new: note.is_new,
-        }
     }
 }
 

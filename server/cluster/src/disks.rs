@@ -3,18 +3,13 @@
 use std::collections::BTreeMap;
 
 use millrace_api::id::NodeId;
-use millrace_metadata::version::Feature;
-use millrace_raft::group::Meta;
 use millrace_server_base::space::{Level, Space};
 use millrace_server_channel::peer::pb;
 
 /// This node's disk, for its heartbeat.
-pub fn told(node: NodeId, space: &Space, meta: &Meta) -> Option<pb::ZoneDisk> {
+pub fn told(node: NodeId, space: &Space) -> Option<pb::ZoneDisk> {
     let level = space.own_zone()?;
-    let may_send = meta
-        .version()
-        .is_ok_and(|version| version.has(Feature::DiskReports));
-    may_send.then_some(pb::ZoneDisk {
+    Some(pb::ZoneDisk {
         node: node.0,
         free_bytes: level.free_bytes,
         reserve_bytes: level.reserve_bytes,

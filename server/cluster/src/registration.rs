@@ -6,7 +6,6 @@
 //!     └───────── the group has ended it, or all of it has stopped ◄─────────┘
 //! ```
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use millrace_api::id::Incarnation;
@@ -14,7 +13,6 @@ use millrace_api::id::NodeId;
 use millrace_metadata::command::{RegisterFrontend, RegisterNode, RegisterWorker, SetDuties};
 use millrace_metadata::query::Duties;
 use millrace_metadata::refused::Refused;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{GroupRuntime, Meta};
 use millrace_server_base::clock::CellClock;
@@ -130,15 +128,12 @@ impl Registrations {
             Role::Frontend | Role::Cache => meta.propose(RegisterFrontend(command)).await?,
         };
         // Before the first heartbeat, so that the leader never assigns channels without knowing them.
-        self.declare(incarnation).await.map(drop)
+        self.declare(incarnation).await
     }
 
-    /// Records this node's duties. `false` if the cluster version does not allow that yet.
-    async fn declare(&self, incarnation: Incarnation) -> Result<bool, MetaError> {
+    /// Records this node's duties.
+    async fn declare(&self, incarnation: Incarnation) -> Result<(), MetaError> {
         let (meta, node, duties) = (&self.parts.meta, self.node, self.duties);
-        if !meta.version()?.has(Feature::Duties) {
-            return Ok(false);
-        }
         if meta
             .state()
             .node(node)?
@@ -151,23 +146,7 @@ impl Registrations {
             };
             meta.propose(command).await?;
         }
-        Ok(true)
-    }
-
-    /// Records the duties of a registration that began below version 3, once the upgrade is finalized.
-    async fn declare_after_upgrade(&self, incarnation: Incarnation) -> Infallible {
-        let mut declared = self.declare(incarnation).await;
-        if matches!(declared, Ok(false)) && (self.duties.channels == 0 || self.duties.skipped_tasks != 0) {
-            tracing::warn!(
-                "tasks and channels = 0 take effect at cluster version 3; until the upgrade is finalized, this node \
-                 runs all tasks and owns channels"
-            );
-        }
-        while !matches!(declared, Ok(true)) {
-            sleep(self.control.heartbeat_interval()).await;
-            declared = self.declare(incarnation).await;
-        }
-        std::future::pending().await
+        Ok(())
     }
 
     /// One registration. `true` when it ended because it was to stop.
@@ -214,7 +193,6 @@ impl Registrations {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = stop_owning.cancelled() => return,
-                never = self.declare_after_upgrade(incarnation) => match never {},
             }
             // Whatever came of it: the node stops.
             let _ = timeout(DEPARTURE_TIMEOUT, registration.departure_known()).await;

@@ -3,8 +3,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use millrace_api::id::{Incarnation, NodeId, ZoneGen};
-use millrace_metadata::command::{RegisterNode, SetVersion};
-use millrace_metadata::version::{Feature, VERSION_MAX};
+use millrace_metadata::command::RegisterNode;
 use millrace_raft::group::MemberSlot;
 use millrace_raft::group::Timing;
 use millrace_raft::grpc;
@@ -37,17 +36,6 @@ struct Served {
 
 impl Served {
     async fn start() -> Self {
-        let served = Self::before_upgrade().await;
-        served
-            .cluster
-            .meta
-            .propose(SetVersion { version: VERSION_MAX })
-            .await
-            .unwrap();
-        served
-    }
-
-    async fn before_upgrade() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let any_port = "127.0.0.1:0".parse().unwrap();
         let config = ClusterConfig {
@@ -172,21 +160,6 @@ async fn all_fail(zone: &dyn ZoneStore, like: fn(&StoreError) -> bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_disk_of_another_node_keeps_every_promise_of_a_zone() {
     let served = Served::with_disk().await;
-    conformance::suite(served.remote(ZONE)).await;
-
-    let served = Served::before_upgrade().await;
-    assert!(
-        !served
-            .cluster
-            .meta
-            .version()
-            .unwrap()
-            .has(Feature::StreamedDiskWrites)
-    );
-    served
-        .cluster
-        .disk
-        .serve_disk(served.store.clone(), ZONE, served.stop.clone());
     conformance::suite(served.remote(ZONE)).await;
 }
 

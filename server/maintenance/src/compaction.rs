@@ -18,7 +18,6 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::command::MarkSorted;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::SegmentObjectRecord;
-use millrace_metadata::version::Feature;
 use millrace_server_base::traces::Traced;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::interleaved::{self, Interleaved, Span};
@@ -312,7 +311,7 @@ impl Compaction {
         }
         tracing::debug!(%channel, objects = chosen.len(), bytes, replaced, "sorted objects by stream");
         let meta = &self.compactor.meta;
-        if walk.is_complete() && meta.version()?.has(Feature::RecordedSorting) {
+        if walk.is_complete() {
             meta.propose(MarkSorted {
                 objects: chosen.to_vec(),
             })

@@ -24,7 +24,6 @@ use millrace_metadata::command::{
     QueueItem,
 };
 use millrace_metadata::query::StreamRecord;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::config::Task;
@@ -158,9 +157,6 @@ impl Deletion {
 
     /// Purges with a few entries the streams that are closed and short. Returns the others.
     async fn purge_together(&self, streams: Vec<StreamRecord>) -> Result<Vec<StreamRecord>, MetaError> {
-        if !self.meta.version()?.has(Feature::BatchedLifecycle) {
-            return Ok(streams);
-        }
         let (ready, mut left): (Vec<_>, Vec<_>) =
             streams.into_iter().partition(|stream| stream.open.is_none());
         let ids: Vec<_> = ready.iter().map(|stream| stream.id).collect();

@@ -1,7 +1,7 @@
 //! Builds the stream index and checks it. The leader does both.
 //!
 //! The index tells the other tasks which streams need work, so that they read no others. `apply` keeps it current, but
-//! a cell that reaches version 3 or 5, or was restored, has to build it first. The position of the build is in the metadata,
+//! a cell that reaches version 5, or was restored, has to build it first. The position of the build is in the metadata,
 //! so any leader continues it.
 //!
 //! The check compares the index with all streams when the cell's clock passes midnight UTC, so that a start triggers
@@ -14,7 +14,6 @@ use millrace_api::id::StreamId;
 use millrace_metadata::command::{INDEX_LIMIT_MAX, IndexStreams, RebuildStreamIndex};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{IndexCheck, IndexPhase, IndexVerdict, View};
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Meta, Role};
 use millrace_server_base::clock::CellClock;
@@ -84,10 +83,7 @@ impl BackgroundTask for Indexing {
             }
             done => done?,
         }
-        if self.leads()
-            && self.meta.version()?.has(Feature::StreamIndex)
-            && !self.meta.state().is_indexed()?
-        {
+        if self.leads() && !self.meta.state().is_indexed()? {
             round.postpone(1);
         }
         Ok(())
@@ -123,7 +119,7 @@ impl Indexing {
     async fn maintain(&mut self) -> Result<(), MetaError> {
         // Followers keep track too, so that an election triggers no check.
         let is_check_due = self.has_period_ended(self.clock.earlier_ms());
-        if !self.leads() || !self.meta.version()?.has(Feature::StreamIndex) {
+        if !self.leads() {
             return Ok(());
         }
         if is_check_due {
@@ -242,14 +238,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_build_waits_for_version_3_and_continues_where_another_stopped() {
+    async fn the_build_continues_where_another_stopped() {
         let fixture = Fixture::new().await;
         let meta = &fixture.cell.meta;
         let half = u128::MAX / 2;
         fixture.create_streams(half..half + 20, Default::default()).await;
         let mut indexing = indexing(&fixture);
-        indexing.run(&Round::default()).await.unwrap();
-        assert!(meta.state().index_progress().unwrap().is_none());
         fixture.finalize().await;
         meta.propose(IndexStreams { limit: 5 }).await.unwrap();
         indexing.pace.step_streams = 5;

@@ -61,8 +61,8 @@ impl BackgroundTask for Packing {
     }
 
     async fn run(&mut self, round: &Round) -> RoundResult {
-        let shares = Crew::read(&self.chains.meta.state())?.shares(Task::Manifests, self.node);
-        for id in self.long.pending(&shares).await? {
+        let share = Crew::read(&self.chains.meta.state())?.share(Task::Manifests, self.node);
+        for id in self.long.pending(share.as_slice()).await? {
             let stream = self.chains.meta.state().stream_by_id(id)?;
             let Some(stream) = stream else {
                 self.long.done(id);

@@ -122,7 +122,7 @@ impl SegmentRepair {
         }
         self.missed(zone, round).await?;
         let crew = Crew::read(&self.cell.meta.state()).map_err(millrace_raft::error::MetaError::from)?;
-        let share = crew.shares(Task::Repair, self.node).pop();
+        let share = crew.share(Task::Repair, self.node);
         let (Some((zone_gen, store)), Some(share)) = (self.store(zone), share) else {
             *looked = None;
             return Ok(None);

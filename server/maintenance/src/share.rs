@@ -7,9 +7,6 @@
 //!
 //! A node that keeps crashing stays registered, but may never get to its work. So for a while after a restart, the node
 //! before it also does its share.
-//!
-//! Below version 3, earlier releases may divide every task among all nodes but frontends, so the shares stay as they
-//! are there. A node with a channel then also does the shares of those without one, where a task needs it.
 
 use std::collections::BTreeSet;
 use std::iter::successors;
@@ -19,7 +16,6 @@ use millrace_api::id::{BasinId, ChannelId, Incarnation, NodeId, StreamId};
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::NodeRecord;
-use millrace_metadata::version::Feature;
 use millrace_raft::reader::StateReader;
 use millrace_server_base::config::{Task, Tasks};
 
@@ -39,28 +35,21 @@ pub struct Crew {
     living: Vec<NodeRecord>,
     /// Those with an active channel.
     owners: BTreeSet<NodeId>,
-    /// Whether nodes of an earlier release may be among them.
-    may_be_mixed: bool,
 }
 
 impl Crew {
     pub fn read(state: &StateReader) -> Result<Self, StoreError> {
         let active = state.channels()?.into_iter().filter(|channel| channel.activated);
         let owners = active.filter_map(|channel| Some(channel.owner?.node));
-        Ok(Self::new(
-            state.nodes()?,
-            owners.collect(),
-            !state.version()?.has(Feature::Duties),
-        ))
+        Ok(Self::new(state.nodes()?, owners.collect()))
     }
 
-    fn new(mut nodes: Vec<NodeRecord>, owners: BTreeSet<NodeId>, may_be_mixed: bool) -> Self {
+    fn new(mut nodes: Vec<NodeRecord>, owners: BTreeSet<NodeId>) -> Self {
         nodes.retain(|it| !it.expired && !it.frontend);
         nodes.sort_unstable_by_key(|it| it.node);
         Self {
             living: nodes,
             owners,
-            may_be_mixed,
         }
     }
 
@@ -69,18 +58,14 @@ impl Crew {
         self.living.iter().map(|it| (it.node, it.incarnation)).collect()
     }
 
-    /// The shares of the task that are the node's. There may be several only if the task needs a channel.
-    pub fn shares(&self, task: Task, node: NodeId) -> Vec<Share> {
-        let is_able = |node: NodeId| self.is_able(task, node);
-        let holders: Vec<NodeId> = self.holders(task).iter().map(|it| it.node).collect();
-        if !holders.contains(&node) || !is_able(node) {
-            return Vec::new();
-        }
-        let of = holders.len() as u64;
-        let own = (0..of)
-            .zip(holders)
-            .filter(|(_, holder)| *holder == node || !is_able(*holder));
-        own.map(|(index, _)| Share { index, of }).collect()
+    /// The node's share of the task, if it has one.
+    pub fn share(&self, task: Task, node: NodeId) -> Option<Share> {
+        let holders = self.holders(task);
+        let index = holders.iter().position(|it| it.node == node)?;
+        Some(Share {
+            index: index as u64,
+            of: holders.len() as u64,
+        })
     }
 
     /// The node's share of a task that needs no channel, and those of the recently restarted nodes that follow it. A wrong
@@ -97,13 +82,12 @@ impl Crew {
         node: NodeId,
         now_ms: u64,
     ) -> Vec<Share> {
-        debug_assert!(!task.needs_channel(), "a node may have several shares of {task}");
         let holders = self.holders(task);
         let has_restarted = |share: &Share| {
             let holder = holders[share.index as usize];
             !holder.former.is_empty() && holder.registered_at_ms.abs_diff(now_ms) < window_ms
         };
-        let own = self.shares(task, node).pop();
+        let own = self.share(task, node);
         // A node that needs a stand-in is none itself.
         let most = if own.as_ref().is_some_and(has_restarted) {
             1
@@ -115,7 +99,7 @@ impl Crew {
     }
 
     fn holders(&self, task: Task) -> Vec<&NodeRecord> {
-        let holds = |it: &&NodeRecord| self.may_be_mixed || (runs(it, task) && self.is_able(task, it.node));
+        let holds = |it: &&NodeRecord| runs(it, task) && self.is_able(task, it.node);
         self.living.iter().filter(holds).collect()
     }
 
@@ -125,14 +109,10 @@ impl Crew {
 
     /// The tasks that no node has a share of. While no channel is active, those that need one are left out.
     pub fn unassigned(&self) -> Vec<Task> {
-        let is_unassigned = |task: &Task| {
-            let mut nodes = self.living.iter();
-            nodes.all(|it| self.shares(*task, it.node).is_empty())
-        };
         let possible = Task::ALL
             .into_iter()
             .filter(|task| !task.needs_channel() || !self.owners.is_empty());
-        possible.filter(is_unassigned).collect()
+        possible.filter(|task| self.holders(*task).is_empty()).collect()
     }
 }
 
@@ -250,20 +230,16 @@ mod tests {
         }
     }
 
-    fn crew(nodes: &[NodeRecord], owners: &[u64], may_be_mixed: bool) -> Crew {
-        Crew::new(
-            nodes.to_vec(),
-            owners.iter().copied().map(NodeId).collect(),
-            may_be_mixed,
-        )
+    fn crew(nodes: &[NodeRecord], owners: &[u64]) -> Crew {
+        Crew::new(nodes.to_vec(), owners.iter().copied().map(NodeId).collect())
     }
 
     /// The nodes with a share. Fails unless their shares cover every stream.
     #[track_caller]
     fn holders(crew: &Crew, task: Task) -> Vec<u64> {
-        let shares = |node: &u64| crew.shares(task, NodeId(*node));
-        let holders: Vec<u64> = (1..10).filter(|node| !shares(node).is_empty()).collect();
-        assert_eq!(ranges(holders.iter().flat_map(shares)), [(StreamId(0), None)]);
+        let shares = |node: &u64| crew.share(task, NodeId(*node));
+        let holders: Vec<u64> = (1..10).filter(|node| shares(node).is_some()).collect();
+        assert_eq!(ranges(holders.iter().filter_map(shares)), [(StreamId(0), None)]);
         holders
     }
 
@@ -287,23 +263,12 @@ mod tests {
             },
         ];
         // Node 2 is drained.
-        let crew = crew(&nodes, &[1, 3, 6], false);
+        let crew = crew(&nodes, &[1, 3, 6]);
         assert_eq!(holders(&crew, Task::Retention), [1, 2, 6]);
         assert_eq!(holders(&crew, Task::Manifests), [1, 6]);
         assert_eq!(holders(&crew, Task::Shortening), [1, 6]);
         assert_eq!(holders(&crew, Task::Sweep), [1, 2, 3]);
         assert!(crew.unassigned().is_empty());
-    }
-
-    #[test]
-    fn beside_earlier_releases_shares_stay_and_those_of_drained_nodes_are_done_too() {
-        let crew = crew(&[node(1), node(2), node(3)], &[1, 3], true);
-        let thirds = [0, 1, 2].map(|index| Share::part(index, 3));
-        assert_eq!(crew.shares(Task::Retention, NodeId(2)), [thirds[1]]);
-        // Any other node may be of an earlier release, and do only its own third.
-        assert_eq!(crew.shares(Task::Manifests, NodeId(1)), thirds[..2]);
-        assert_eq!(crew.shares(Task::Manifests, NodeId(3)), thirds[1..]);
-        assert!(crew.shares(Task::Manifests, NodeId(2)).is_empty());
     }
 
     #[test]
@@ -320,11 +285,8 @@ mod tests {
             ..running(2, &others)
         };
         let nodes = [running(1, &[Task::Manifests]), worker];
-        assert_eq!(
-            crew(&nodes, &[2], false).unassigned(),
-            [Task::Manifests, Task::Sweep]
-        );
-        assert_eq!(crew(&nodes, &[], false).unassigned(), [Task::Sweep]);
+        assert_eq!(crew(&nodes, &[2]).unassigned(), [Task::Manifests, Task::Sweep]);
+        assert_eq!(crew(&nodes, &[]).unassigned(), [Task::Sweep]);
     }
 
     #[test]
@@ -340,7 +302,7 @@ mod tests {
             node(3),
             restarted(4, STAND_IN_MS),
         ];
-        let crew = crew(&nodes, &[], false);
+        let crew = crew(&nodes, &[]);
         let indexes = |now_ms| {
             [1, 2, 3, 4, 5].map(|node| {
                 let shares = crew.shares_with_stand_ins(Task::Gc, NodeId(node), now_ms);

@@ -9,17 +9,21 @@ use std::time::Duration;
 use async_trait::async_trait;
 use millrace_api::id::NodeId;
 use millrace_metadata::query::NodeRecord;
+use millrace_metadata::version::VERSION_MIN;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Asked, Meta, Role, Upgrade};
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::FinalizeAfter;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::runner::{BackgroundTask, Round, RoundResult};
 
 /// Time between two looks at the members, within these bounds as long as the upgrade is to wait.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long a new cluster waits for a silent member, before it starts at the minimum version instead of the newest.
+const BEGIN_PATIENCE: Duration = Duration::from_secs(20);
+const BEGIN_PAUSE: Duration = Duration::from_millis(200);
 
 pub struct Finalizing {
     pub meta: Meta,
@@ -60,8 +64,13 @@ impl Finalizing {
     /// Has a fresh cell begin at the newest version, if every member can. Call it before anything can be created.
     pub async fn begin(&self) {
         let begun = async {
-            if self.after.0.is_some() && self.is_open()? && self.is_empty()? {
-                self.meta.finalize().await?;
+            let deadline = Instant::now() + BEGIN_PATIENCE;
+            while self.after.0.is_some() && self.is_open()? && self.is_empty()? {
+                let may_wait = self.meta.version()? < VERSION_MIN && Instant::now() < deadline;
+                match self.meta.finalize().await {
+                    Err(error) if error.retryable() && may_wait => sleep(BEGIN_PAUSE).await,
+                    finalized => return finalized.map(drop),
+                }
             }
             Ok::<_, MetaError>(())
         };

@@ -20,7 +20,6 @@ use millrace_api::name::BasinName;
 use millrace_metadata::command::FoldUsage;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::Holder;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Meta, Role};
 use millrace_server_base::metrics::Registry;
@@ -163,7 +162,7 @@ impl StorageUsage {
     /// Sets `worked` to the time that it took to read the sizes. A slow commit must not postpone the next round.
     async fn measure(&mut self, worked: &mut Duration) -> Result<(), MetaError> {
         let begun = Instant::now();
-        if self.meta.metrics().role != Role::Leader || !self.meta.version()?.has(Feature::Usage) {
+        if self.meta.metrics().role != Role::Leader {
             return Ok(());
         }
         let Some(minute) = self.reports.settled_minute() else {

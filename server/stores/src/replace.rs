@@ -15,7 +15,6 @@ use millrace_api::id::{ChannelId, ZoneGen};
 use millrace_metadata::command::{Command, RegisterZone, RelocateZone};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{EpochState, View};
-use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::claims::Claims;
@@ -79,12 +78,6 @@ pub enum ReplaceError {
         location: String,
         why: String,
     },
-    #[error(
-        "replacing a zone by URL requires cluster version {needed}, and the cluster is at version {version}. \
-         Finalize the upgrade, or put the URL in express on every node, restart them and omit the URL here",
-        needed = Feature::ZoneRelocation.since()
-    )]
-    TooOld { version: Version },
     #[error("cannot use {location}: {why}")]
     Location { location: String, why: String },
     #[error(

@@ -16,7 +16,6 @@ use millrace_api::id::ZoneGen;
 use millrace_metadata::command::{InitCell, RegisterZone};
 use millrace_metadata::query::ZoneRecord;
 use millrace_metadata::refused::Refused;
-use millrace_metadata::version::Feature;
 use millrace_raft::bucket::holds_log;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -130,12 +129,7 @@ pub async fn open(
     env: &Env,
 ) -> Result<Zone, StoreError> {
     let name = redacted(url);
-    // An earlier release would not look for chunks where a node that is alone may put them.
-    let how = if !in_cluster && meta.version()?.has(Feature::StandaloneLog) {
-        Use::Alone
-    } else {
-        Use::Together
-    };
+    let how = if in_cluster { Use::Together } else { Use::Alone };
     let store = open_for(url, how, log, env)
         .await
         .map_err(|error| not_whole(url, error.into()))?;

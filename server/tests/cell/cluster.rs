@@ -11,9 +11,8 @@ use futures::future::join_all;
 use millrace_api::id::ChannelId;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_jepsen::live::ports::Ports;
-use millrace_metadata::command::SetVersion;
 use millrace_metadata::query::StreamRecord;
-use millrace_metadata::version::{Release, Version};
+use millrace_metadata::version::Release;
 use millrace_raft::group::Meta;
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_base::error::ServiceError;
@@ -170,19 +169,13 @@ impl Cell {
         }
     }
 
-    /// Starts at cluster version 2, where a move carries unflushed records through the metadata.
-    pub async fn start_at_version_2(change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
-        let cell = Self::start_with(move |settings| Settings {
+    /// Starts at the lowest cluster version, and stays there until the test finalizes.
+    pub async fn start_at_minimum_version() -> Self {
+        Self::start_with(|settings| Settings {
             finalize_after: Some(FinalizeAfter(None)),
-            ..change(settings)
+            ..settings
         })
-        .await;
-        let version = Version(2);
-        cell.meta(0).propose(SetVersion { version }).await.unwrap();
-        for node in 0..3 {
-            cell.meta(node).linearize().await.unwrap();
-        }
-        cell
+        .await
     }
 
     /// The node's data directory.

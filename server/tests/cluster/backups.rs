@@ -38,7 +38,6 @@ async fn place(cell: &Cell, name: &StreamName) -> (StreamId, ChannelId) {
     (record.id, record.open.expect("it is active").channel)
 }
 
-/// Moves the stream without telling its new owner, so that at version 2 its records are only in the metadata.
 async fn move_to(cell: &Cell, name: &StreamName, to: ChannelId) {
     let channels = &cell.running(0).channels;
     eventually("the stream has moved", async || {
@@ -67,41 +66,14 @@ fn stall_segments(cell: &Cell, node: usize, op: Op) -> Gate {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_it() {
-    let (cell, target) = (Cell::start_at_version_2(quiet).await, Target::new());
+async fn a_backup_has_records_that_moved_to_another_channel() {
+    let (cell, target) = (Cell::start_with(quiet).await, Target::new());
     let before = with_a_record(&cell, "before").await;
     let (_, channel) = place(&cell, &before).await;
     move_to(&cell, &before, other_than(&cell, channel)).await;
     let created = backups(&cell, 1).create(&target.url).await.unwrap();
     let restored = target.bodies(&created.manifest, &cell.basin, &before).await;
     assert_eq!(restored, ["before"]);
-
-    // A stalled flush keeps the channel from flushing the stream when the backup asks for that.
-    let blocker = with_a_record(&cell, "blocker").await;
-    let (id, channel) = place(&cell, &blocker).await;
-    let uploads = [0, 1, 2].map(|node| stall_segments(&cell, node, Op::Upload));
-    let channels = &cell.running(0).channels;
-    eventually("a flush is under way", async || {
-        if let Some(owner) = channels.get(channel).unwrap() {
-            let _ = owner.flush(id).await;
-        }
-        uploads.iter().any(|gate| gate.arrived() > 0)
-    })
-    .await;
-    let during = with_a_record(&cell, "during").await;
-    move_to(&cell, &during, channel).await;
-    cell.append(0, &during, "later").await.unwrap();
-    let mut running = backups(&cell, 2).start(&target.url).unwrap();
-    eventually("the backup waits for flushes", async || {
-        running.progress.borrow().streams_unflushed > 0
-    })
-    .await;
-    sleep(Duration::from_millis(200)).await;
-    move_to(&cell, &during, other_than(&cell, channel)).await;
-    uploads.iter().for_each(Gate::open);
-    let created = running.finish().await.unwrap();
-    let restored = target.bodies(&created.manifest, &cell.basin, &during).await;
-    assert_eq!(restored, ["during", "later"]);
     cell.stop_all().await;
 }
 

@@ -8,11 +8,10 @@ use millrace_api::config::{Patch, StorageClass, StreamConfig};
 use millrace_api::durable::Expiry;
 use millrace_api::id::StreamId;
 use millrace_api::name::BasinName;
-use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream, RenewStream, SetVersion};
-use millrace_metadata::version::Version;
+use millrace_metadata::command::{CreateDurableStream, CreateMode, CreateStream};
 use millrace_server_base::config::Role;
 use millrace_server_base::ttl::needs_renewal;
-use millrace_server_node::config::{FinalizeAfter, MetadataMode, Settings};
+use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::durable::{Put, Reader, Start};
@@ -561,32 +560,6 @@ async fn a_slow_refusal_of_a_creation_is_no_outage() {
     assert!(deleted.is_ok() && created.is_err());
     wait(1).await;
     assert_eq!(since_ms(), before_ms);
-    node.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn single_renewals_below_version_5_leave_room_for_other_commands() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), |settings| {
-        settings.finalize_after = Some(FinalizeAfter(None));
-    })
-    .await;
-    let version = Version(4);
-    node.meta.propose(SetVersion { version }).await.unwrap();
-    let renewal = |id| RenewStream {
-        stream: StreamId(id),
-        now_ms: 1,
-    };
-    let (before, ttls) = (node.meta.applied_index(), &node.frontend.ttls);
-    // Unconstrained, so that all are queued at once.
-    let renewals = tokio::task::unconstrained(join_all((0..1000).map(|id| ttls.renew(renewal(id)))));
-    let (renewed, ahead) = tokio::join!(renewals, async {
-        node.meta.wait_applied(before + 1).await.unwrap();
-        node.meta.propose(SetVersion { version }).await.unwrap();
-        node.meta.applied_index() - before
-    });
-    assert!(renewed.iter().all(Result::is_ok));
-    assert!(ahead < 500, "{ahead} entries");
     node.stop().await;
 }
 

@@ -109,13 +109,6 @@ async fn a_stream_moves_and_its_clients_do_not_notice() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_moves_at_cluster_version_2() {
-    let cell = Cell::start_at_version_2(|settings| settings).await;
-    wander(&cell, 0).await;
-    cell.stop_all().await;
-}
-
 /// Moves a stream from channel to channel, under a session and a follower and beside busy neighbors.
 async fn wander(cell: &Cell, neighbors: usize) {
     let name = stream("wanders");

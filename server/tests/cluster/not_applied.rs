@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use futures::future::{join, join_all};
+use futures::future::join;
 use millrace_api::config::{BasinReconfiguration, Named};
 use millrace_api::id::ChannelId;
 use millrace_api::name::StreamName;
@@ -41,46 +41,6 @@ impl Placed {
 
 fn chunk_writes(fault: Fault) -> Rule {
     Rule::new(fault).op(Op::Create).key(|key| key.starts_with("wal/"))
-}
-
-#[tokio::test(start_paused = true)]
-async fn appends_that_a_move_takes_out_of_unsent_chunks_are_stored_once() {
-    const APPENDS: u64 = 6;
-    let cell = Cell::start_at_version_2(|settings| Settings {
-        inflight_chunks: Some(1),
-        ..settings
-    })
-    .await;
-    let placed = Placed::new(&cell).await;
-    let (name, through) = (&placed.name, placed.target_owner);
-    let taken = async || cell.counted("millrace_channel_appends_total").await;
-    let before = taken().await;
-    // The old owner gives its channel up once its first chunk has failed for long enough.
-    cell.faults(placed.owner).add(chunk_writes(Fault::FailBefore));
-    let append = async |n| {
-        eventually("the earlier appends are taken", async || {
-            taken().await >= before + n
-        })
-        .await;
-        cell.append(through, name, &format!("r{n}")).await
-    };
-    let moved = async {
-        eventually("all appends are taken", async || {
-            taken().await >= before + APPENDS
-        })
-        .await;
-        cell.move_stream(&placed.name, placed.target).await;
-    };
-    let both = join(join_all((0..APPENDS).map(append)), moved);
-    let (answers, ()) = timeout(PATIENCE, both).await.unwrap();
-    cell.faults(placed.owner).heal();
-
-    let bodies = cell.bodies(through, name).await;
-    assert_eq!(bodies, ["first", "r0", "r1", "r2", "r3", "r4", "r5"]);
-    for error in answers.into_iter().filter_map(Result::err) {
-        assert!(error.may_have_happened(), "{error}");
-    }
-    cell.stop_all().await;
 }
 
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);

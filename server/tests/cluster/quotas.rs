@@ -3,7 +3,6 @@
 use futures::future::join_all;
 use millrace_server_node::config::Settings;
 use millrace_server_service::operations::types::CreateStream;
-use millrace_testkit::http_client;
 
 use crate::cell::{Cell, eventually, internal, stream};
 
@@ -38,15 +37,5 @@ async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() 
     eventually("the difference is seen", async || names_third()).await;
     std::fs::write(file(3), rules).unwrap();
     eventually("it has ended", async || differ().is_none()).await;
-    cell.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_version_3_a_cascade_is_refused_with_the_remedy() {
-    let cell = Cell::start_at_version_2(|settings| settings).await;
-    let url = format!("http://{}/v1/access-tokens/any?cascade=true", cell.http(1));
-    let refused = http_client::new().delete(url).send().await.unwrap();
-    assert_eq!(refused.status(), 422);
-    assert!(refused.text().await.unwrap().contains("upgrade finalize"));
     cell.stop_all().await;
 }

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use millrace_api::name::BasinName;
-use millrace_metadata::command::{RaiseSecurity, SetVersion};
+use millrace_metadata::command::RaiseSecurity;
 use millrace_metadata::record::Security;
-use millrace_metadata::version::Version;
-use millrace_server_node::config::{AuthMode, FinalizeAfter, Role, Settings};
+use millrace_server_node::config::{AuthMode, Role, Settings};
 use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::access_tokens::{ROOT, tokens};
 use crate::cell::{Cell, PATIENCE, Running, env, eventually, http_get, stream};
@@ -31,13 +30,6 @@ fn open(settings: Settings) -> Settings {
         auth: Some(AuthMode::None),
         auth_metrics: None,
         audit: None,
-        ..settings
-    }
-}
-
-fn never_finalized(settings: Settings) -> Settings {
-    Settings {
-        finalize_after: Some(FinalizeAfter(None)),
         ..settings
     }
 }
@@ -177,30 +169,6 @@ async fn a_voter_turns_authentication_on_and_only_an_operator_turns_it_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn below_version_3_a_new_node_asks_the_voters_and_finalizing_records_their_settings() {
-    let mut cell = Cell::start_at_version_2(|settings| settings).await;
-    restart(&mut cell, 0, |settings| never_finalized(tokens(settings))).await;
-    assert_eq!(through_frontend(&cell, open).await, 401);
-    restart(&mut cell, 1, never_finalized).await;
-    assert_eq!(get(cell.http(1), "/v1/basins").await, 401);
-    assert_eq!(get(cell.http(2), "/v1/basins").await, 200, "it has not restarted");
-    assert_eq!(cell.meta(0).state().security().unwrap(), None);
-    cell.finalize().await;
-    until_all_answer(&cell, "/v1/basins", 401).await;
-    cell.stop_all().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_version_3_a_restarted_member_with_tokens_adopts_the_other_settings() {
-    let mut cell = Cell::start_at_version_2(|settings| settings).await;
-    restart(&mut cell, 0, |settings| never_finalized(strict(settings))).await;
-    restart(&mut cell, 1, |settings| never_finalized(tokens(settings))).await;
-    assert_eq!(get(cell.http(1), "/metrics").await, 401);
-    assert!(cell.node(1).audit().is_in(AUDIT));
-    cell.stop_all().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
     let cell = Cell::start().await;
     let leader = cell.leader().await;
@@ -217,31 +185,6 @@ async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
     .await;
     assert_eq!(cell.meta(behind).state().security().unwrap(), None);
     cell.wire.heal();
-    cell.stop_all().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_weaker_record_does_not_open_a_node_that_adopted_tokens() {
-    let mut cell = Cell::start_at_version_2(|settings| settings).await;
-    restart(&mut cell, 0, |settings| never_finalized(tokens(settings))).await;
-    restart(&mut cell, 1, never_finalized).await;
-    cell.stop(0).await;
-    let security = Security {
-        audit: Some(BasinName::new(AUDIT).unwrap()),
-        ..Security::default()
-    };
-    eventually("only the audit basin is recorded", async || {
-        let meta = cell.meta(1);
-        meta.propose(SetVersion { version: Version(3) }).await.is_ok()
-            && meta.propose(RaiseSecurity(security.clone())).await.is_ok()
-    })
-    .await;
-    eventually("the node follows the record", async || {
-        cell.node(1).audit().is_in(AUDIT)
-    })
-    .await;
-    sleep(Duration::from_millis(500)).await;
-    assert_eq!(get(cell.http(1), "/v1/basins").await, 401);
     cell.stop_all().await;
 }
 

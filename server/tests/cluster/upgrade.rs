@@ -2,10 +2,7 @@
 
 use millrace_api::id::NodeId;
 use millrace_metadata::command::SetVersion;
-use millrace_metadata::version::{Release, VERSION_MAX, Version};
-use millrace_server_base::config::{FlushLimits, TrimGrace};
-use millrace_server_node::config::{FinalizeAfter, Settings};
-use millrace_server_stores::logs;
+use millrace_metadata::version::{Release, VERSION_MAX, VERSION_MIN, VERSION_PREVIOUS};
 
 use crate::cell::{Cell, eventually, stream};
 
@@ -13,17 +10,13 @@ const OLD: usize = 2;
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_runs_a_later_release() {
-    let mut cell = Cell::start_with(|settings| Settings {
-        finalize_after: Some(FinalizeAfter(None)),
-        ..settings
-    })
-    .await;
-    let first = Release {
-        version_max: Version::FIRST,
+    let mut cell = Cell::start_at_minimum_version().await;
+    let previous = Release {
+        version_max: VERSION_PREVIOUS,
         ..Release::default()
     };
     cell.stop(OLD).await;
-    cell.install(OLD, first);
+    cell.install(OLD, previous);
     cell.restart(OLD).await;
     let names: Vec<_> = (0..6).map(|n| stream(format!("s/{n}"))).collect();
     for name in &names {
@@ -61,15 +54,12 @@ async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn logs_are_not_salted_and_erasure_is_not_measured_while_a_rollback_to_version_2_is_possible() {
-    let cell = Cell::start_at_version_2(|settings| settings).await;
-    let grace = TrimGrace::NONE;
-    let is_salted = || logs::settings(&FlushLimits::default(), &grace, cell.meta(0)).is_salted();
+async fn erasure_is_not_measured_at_the_minimum_version() {
+    let cell = Cell::start_at_minimum_version().await;
+    assert_eq!(cell.meta(0).version().unwrap(), VERSION_MIN);
     let pending = async || cell.running(0).metric("millrace_erasure_pending_seconds").await;
-    assert!(!is_salted());
     assert_eq!(pending().await, None, "0 would claim that nothing is left");
     cell.finalize().await;
-    assert!(is_salted());
     eventually("erasure is measured", async || pending().await).await;
     cell.stop_all().await;
 }

@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use millrace_api::id::NodeId;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::group::Meta;
-use millrace_server_node::config::{FinalizeAfter, NodeConfig, Role, Settings};
+use millrace_server_node::config::{NodeConfig, Role, Settings};
 use millrace_server_node::node::{Ended, Node, NodeError};
 use millrace_server_service::operations::types::CreateBasin;
 use millrace_wal::fault::Cut;
@@ -317,22 +317,6 @@ async fn tasks_that_nobody_runs_are_reported_until_a_worker_takes_them() {
     cell.stop_all().await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn below_version_3_a_worker_says_what_it_needs_and_leaves() {
-    let cell = Cell::start_with(|settings| Settings {
-        finalize_after: Some(FinalizeAfter(None)),
-        ..settings
-    })
-    .await;
-    let Err(refused) = machine(&cell).start().await else {
-        panic!("the worker has started");
-    };
-    let said = refused.to_string();
-    assert!(said.contains("workers require cluster version 3"), "{said}");
-    until_only_voters_are_known(&cell).await;
-    cell.stop_all().await;
-}
-
 /// Copies the voters' directories while they run, because a restart would claim the store by itself.
 async fn snapshot_of_voters(cell: &Cell) -> TempDir {
     let indexes = || {
@@ -481,12 +465,11 @@ async fn assert_packed_while_drained(cell: Cell) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_share_of_a_drained_node_gets_its_manifests_at_versions_2_and_3() {
+async fn the_share_of_a_drained_node_gets_its_manifests() {
     let packing = |settings: Settings| Settings {
         chain_rows: Some(4),
         ..settings
     };
-    assert_packed_while_drained(Cell::start_at_version_2(packing).await).await;
     let cell = Cell::start_with(packing).await;
     cell.finalize().await;
     assert_packed_while_drained(cell).await;

@@ -5,7 +5,7 @@
 //! owner's view of the metadata may be out of date, and its moves and its retirement are decided at any later time or
 //! never. An owner may be suspended and replaced, and then resumes at any time.
 //!
-//! Moves are those of [`crate::moves`], whose sender relies on a refusal being final. A speculative move asks less of a
+//! A move is one command here, whose sender relies on a refusal being final. A speculative move asks less of a
 //! closing channel, because a withdrawal decides it.
 
 mod check;

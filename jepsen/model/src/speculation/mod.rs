@@ -1,4 +1,4 @@
-//! The speculative move of cluster version 3: the new owner numbers and writes records before the move is decided.
+//! The speculative move: the new owner numbers and writes records before the move is decided.
 //!
 //! ```text
 //!  A      serves ── cut ──► flushes the rest ── asks, in silence ──► does not have it
@@ -16,8 +16,7 @@
 //! An owner that may answer shows each record as soon as it is durable, which promises the most. Waiting for the answer to
 //! `WithdrawOffer` is not a separate step, because an owner that waits does nothing that it could not have done before.
 //!
-//! Leases and seals are in [`lease`](crate::lease) and [`seal`](crate::seal). The move of cluster version 2 is
-//! [`moves`](crate::moves).
+//! Leases and seals are in [`lease`](crate::lease) and [`seal`](crate::seal).
 
 mod check;
 mod records;

@@ -2,7 +2,6 @@
 
 mod bucket;
 mod lease;
-mod moves;
 mod retire;
 mod seal;
 mod speculation;

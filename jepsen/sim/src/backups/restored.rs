@@ -258,7 +258,7 @@ pub async fn must_verify(archive: &Archive, manifest: &Manifest) -> anyhow::Resu
 /// Waits until the restored node has built its stream index, and compares that with its streams.
 async fn must_be_indexed(meta: &Meta) -> anyhow::Result<()> {
     let deadline = Instant::now() + SERVES_WITHIN;
-    while meta.version()?.has(Feature::StreamIndex) && !meta.state().is_indexed()? {
+    while !meta.state().is_indexed()? {
         ensure!(
             Instant::now() < deadline,
             "the stream index is not built after {SERVES_WITHIN:?}"

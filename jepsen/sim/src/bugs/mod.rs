@@ -9,12 +9,8 @@
 //!   answers for it, and that the current epoch alone deactivates a stream.
 //! - One has nothing to hold, because a flush passes over a streamlet that is not open any more: that a late flush brings
 //!   no former fencing token back.
-//! - Some of those for moves below cluster version 3 take an order of steps within milliseconds that no seed hits. `millrace-model moves`
-//!   has every order of them.
 //! - Two of a forced recovery have unit tests: that it keeps unconfirmed log entries, which matters only for changes of
 //!   metadata that no run with a recovery makes, and that it ignores chunks behind a seal.
-//! - That a closing channel refuses no `MoveStream` matters only for a move that spans the upgrade to version 3.
-//!   `millrace-model retire` has it.
 //! - That a cache keeps no seal has a unit test. It takes a chunk that reaches two stores during the one round trip in which
 //!   its seal reaches the third.
 //! - One takes more entries than a run has: that a snapshot of the metadata names the version of its state.

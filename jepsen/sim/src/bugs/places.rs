@@ -48,18 +48,11 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::DormantUnconfirmed => ("many", Drawn("hold")),
         Bug::NameKeptAfterPurge | Bug::OpenedUnnoticed => ("plain", Drawn("none")),
         Bug::MissUnconfirmed => ("recreate", Drawn("hold")),
-        Bug::MovedInFlight => ("plain", Drawn("move,store-slow")),
-        Bug::MovedUnflushed | Bug::AnsweredAfterMove => ("plain", Drawn("move")),
-        Bug::MovedAsRefused => ("mixed", Series("long-handover")),
+        Bug::AnsweredAfterMove => ("plain", Drawn("move")),
         Bug::RoomBeforeLock | Bug::OneAppendRoom | Bug::UnreachableKeeps | Bug::StalledKeeps => {
             ("plain", Series("pressure"))
         }
         Bug::ResentAsRefused => ("mixed", Series("handover")),
-        Bug::MoveForgotten => ("many", Planned(LEADER_DIES_DURING_MOVES)),
-        Bug::BroughtUnwritten => ("plain", Drawn("move")),
-        Bug::BroughtTwice => ("sessions", Planned(NEXT_OWNER_DIES)),
-        Bug::AnsweredOnArrival => ("plain", Drawn("move,store-slow")),
-        Bug::BroughtUntimed => ("plain", Planned(NEXT_OWNER_IS_BEHIND)),
         Bug::AnsweredUndecided | Bug::VoidFramesReplayed => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
         Bug::WithdrawnOfferCompleted => ("mixed", Rounds(DECISIONS_ARE_LATE, 5.0)),
         Bug::CompletedFromAnyEpoch => ("mixed", Rounds("hold@asked:source:1-5,moves:owner:1-2", 5.0)),
@@ -153,7 +146,6 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::RestoreBasinUncounted => ("plain", Drawn("none")),
         // The follower knows none of the streams.
         Bug::BackupFromStaleReplica => ("resting", Planned("hold:follower:0-14")),
-        Bug::BackupForgetsMoved => ("plain", Drawn("store-slow,store-hold")),
         Bug::BackupSkipsGone => ("retention", Drawn("none")),
         Bug::PruneBesideBackup | Bug::PruneUnfenced | Bug::PruneFilesFirst | Bug::BackupTrustsCondemned => {
             ("retention", Drawn("none"))
@@ -319,8 +311,6 @@ pub(super) fn place(bug: Bug) -> Setup {
                 " --lifetimes true"
             }
             _ if bug == Bug::PortionWithoutCommands => " --tight true",
-            _ if bug == Bug::BackupForgetsMoved => " --backups true --cluster-version 2",
-            _ if is_of_the_earlier_move(bug) => " --cluster-version 2",
             _ if is_of_a_recovery_after_moves(bug) => " --recover true --elastic true",
             _ if matches!(bug, Bug::QueueRestoreKeepsPosition | Bug::QueueRestoreKeepsTag) => {
                 " --queues true --backups true"
@@ -357,15 +347,6 @@ pub(super) fn place(bug: Bug) -> Setup {
         },
         seconds: is_of_a_recovery_after_moves(bug).then_some(1),
     }
-}
-
-/// Whether it is a rule of the move that takes records along, which only clusters below version 3 make.
-fn is_of_the_earlier_move(bug: Bug) -> bool {
-    let name = bug.name();
-    ["move-", "moved-", "brought-"]
-        .iter()
-        .any(|start| name.starts_with(start))
-        || matches!(bug, Bug::AnsweredOnArrival | Bug::ResentAsRefused)
 }
 
 fn is_of_a_recovery_after_moves(bug: Bug) -> bool {
@@ -431,9 +412,6 @@ const ANSWERS_ARE_LOST: &str = "hold:follower+leader:1-3.7,store-flaky:1:1.5-3.2
                                 hold:follower+leader:7-9.7,store-flaky:1:7.5-9.2,\
                                 hold:follower+leader:13-15.7,store-flaky:1:13.5-15.2";
 
-/// An owner does not hear that its stream has moved. Its proposal times out, and there is no leader to replace it.
-const LEADER_DIES_DURING_MOVES: &str = "hold@moved:source:1-14.5,moves:follower:1-1.5,crash:leader:1.6-14.5";
-
 /// The source's flush stalls until the offer is withdrawn. The stream then moves there after all, and the target dies.
 const OFFERS_GO_VOID: &str = "segment-hold@offered:source:1-3.6,moves:owner:1-3.8,crash:target:4-4.2";
 
@@ -451,14 +429,6 @@ const TARGETS_DIE_WITHOUT_A_CHUNK: &str = "chunk-cut@offered:target:1-2,hold-cli
 /// The move's flush lands and the source's last chunk does not.
 const SOURCES_DIE_WITHOUT_A_CHUNK: &str =
     "chunk-cut@offered:source:1-2,crash@flushed:source:1-1.9,moves:owner:1-1.5";
-
-/// Streams move, and whoever has got one dies before its next flush.
-const NEXT_OWNER_DIES: &str = "move:1:1-1.1,crash:owner:1.3-3,move:2:5-5.1,crash:owner:5.3-7,move:3:9-9.1,crash:owner:9.3-11,\
-                               move:1:13-13.1,crash:owner:13.3-15";
-
-/// The clocks of two nodes are behind, and streams move to and fro.
-const NEXT_OWNER_IS_BEHIND: &str = "clock-step:2:0.5-20,clock-step:3:0.5-20,move:1:1-1.1,move:2:2-2.1,move:3:3-3.1,move:1:4-4.1,\
-                                    move:2:5-5.1,move:3:6-6.1,move:1:7-7.1,move:2:8-8.1,move:3:9-9.1,move:1:10-10.1";
 
 /// The owner hears nothing, and its chunks come to the store when its epoch is over, flushed, and swept.
 const OWNER_WAKES_LATE: &str = "hold:follower:1-14,store-hold:follower:1-11";

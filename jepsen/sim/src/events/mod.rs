@@ -188,7 +188,6 @@ impl Inner {
             self.recent.push_back(command.clone());
         }
         if is_taken {
-            self.records.applied(command);
             self.taken(index, command);
         }
     }
@@ -216,10 +215,6 @@ impl Inner {
             }
             Command::WithdrawOffer(c) => {
                 self.tally.withdrawn += u64::from(self.end_offer(c.stream, c.offer, Moment::Withdrawn));
-            }
-            Command::MoveStream(c) => {
-                self.tally.earlier_moves += 1;
-                self.add(Moment::Moved, c.from, c.to);
             }
             Command::CloseChannel(c) if !self.closed.contains_key(&c.channel) => {
                 self.closed.insert(c.channel, false);

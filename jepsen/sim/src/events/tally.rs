@@ -5,8 +5,6 @@ use std::fmt;
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
     pub moves: u64,
-    /// Moves below cluster version 3, which take their records along.
-    pub earlier_moves: u64,
     pub withdrawn: u64,
     pub retirements: u64,
     pub reopenings: u64,
@@ -17,10 +15,9 @@ pub struct Tally {
 }
 
 impl Tally {
-    fn counts(&mut self) -> [(&'static str, &mut u64); 7] {
+    fn counts(&mut self) -> [(&'static str, &mut u64); 6] {
         [
             (" speculative moves", &mut self.moves),
-            (" earlier moves", &mut self.earlier_moves),
             (" withdrawn offers", &mut self.withdrawn),
             (" retirements", &mut self.retirements),
             (" reopenings", &mut self.reopenings),
@@ -61,7 +58,6 @@ mod tests {
     fn what_is_printed_is_read_back() {
         let tally = Tally {
             moves: 12,
-            earlier_moves: 3,
             cache_hits: 40,
             ..Tally::default()
         };

@@ -167,7 +167,7 @@ impl Series {
         matches!(self, Self::Handover | Self::LongHandover)
     }
 
-    /// Whether it needs cluster version 3.
+    /// Whether it exercises speculative moves or the number of channels.
     pub fn is_elastic(self) -> bool {
         matches!(
             self,

@@ -9,7 +9,6 @@ use millrace_api::config::RetentionPolicy;
 use millrace_api::name::BasinName;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{Holder, View};
-use millrace_metadata::version::Feature;
 
 use super::walk::{self, Walked};
 use crate::lifetimes::SHORT_SECS;
@@ -66,22 +65,17 @@ impl Ending {
 }
 
 fn pending(view: &View<'_>) -> Result<Option<String>, StoreError> {
-    let (version, streams) = (view.version()?, walk::streams(view)?);
+    let streams = walk::streams(view)?;
     if let Some(left) = streams.iter().find_map(outlives) {
         return Ok(Some(left));
     }
-    if version.has(Feature::StreamIndex) {
-        if !view.is_indexed()? {
-            return Ok(Some("the stream index is not built".into()));
-        }
-        // Every token of a run that expires at all does so within seconds.
-        let tokens = view.list_access_tokens("", "", 0)?;
-        if let Some(token) = tokens.items.iter().find(|token| token.expires_at.is_some()) {
-            return Ok(Some(format!("the expired token {} is still stored", token.id)));
-        }
+    if !view.is_indexed()? {
+        return Ok(Some("the stream index is not built".into()));
     }
-    if !version.has(Feature::Usage) {
-        return Ok(None);
+    // Every token of a run that expires at all does so within seconds.
+    let tokens = view.list_access_tokens("", "", 0)?;
+    if let Some(token) = tokens.items.iter().find(|token| token.expires_at.is_some()) {
+        return Ok(Some(format!("the expired token {} is still stored", token.id)));
     }
     wrong_usage(view, &streams)
 }

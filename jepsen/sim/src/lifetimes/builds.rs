@@ -1,7 +1,7 @@
 //! Has the stream index built while clients work, and interrupts that.
 //!
 //! Few upgrades get as far as the newest version by their drawn faults, so here an operator completes the upgrade once
-//! the faults are over. In other runs the operator may have the index discarded, as a repair would.
+//! the faults are over. The operator also has the index discarded, as a repair would: always then, otherwise in half the runs.
 //! Once in a run a stream is created as by a node that dies before it passes the first append on.
 
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Builds {
         let crashes = rng.random_range(1..=3);
         Self {
             upgrades,
-            discards_at: (!upgrades && rng.random()).then_some(discards_at),
+            discards_at: (upgrades || rng.random()).then_some(discards_at),
             crashes_left: if may_crash { crashes } else { 0 },
             abandons_at: Some(Duration::from_millis(rng.random_range(3_000..8_000))),
             rng,

@@ -11,13 +11,9 @@ use anyhow::Context;
 use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_metadata::command::{
-    ChangeQueues, CreateActiveStream, CreateMode, CreateStream, ForgetOutboxPages, Probe, QueueChange,
-    QueueItem, RebuildStreamIndex, RenewStream, RenewStreams,
-};
+use millrace_metadata::command::{CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex};
 use millrace_metadata::query::ChannelRecord;
-use millrace_metadata::refused::Refused;
-use millrace_metadata::version::{Feature, VERSION_MAX, Version};
+use millrace_metadata::version::{VERSION_MAX, VERSION_PREVIOUS};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_channel::peer::channels::Channels;
@@ -35,7 +31,6 @@ use self::errands::Errands;
 use crate::cluster::{SimNode, World, members};
 use crate::lifetimes;
 use crate::locations::claim_older_version;
-use crate::releases::Releases;
 use crate::schedule::{Whom, open_streams};
 use crate::trace::Trace;
 
@@ -228,7 +223,6 @@ async fn discard_index(meta: &Meta) -> bool {
 }
 
 async fn create_unused(meta: &Meta, channels: &Channels, id: StreamId) -> anyhow::Result<()> {
-    anyhow::ensure!(meta.version()?.has(Feature::BatchedLifecycle), "not finalized");
     let class = StorageClass::Express;
     let create = CreateStream {
         basin: BasinName::new(lifetimes::BASIN)?,
@@ -255,39 +249,9 @@ async fn create_unused(meta: &Meta, channels: &Channels, id: StreamId) -> anyhow
 
 /// The command is taken when the upgrade is finalised, and refused before.
 async fn probe(meta: &Meta, world: &World) -> bool {
-    let earlier = world
-        .releases
-        .as_ref()
-        .map_or(Version::FIRST, Releases::earlier_version);
-    let is_finalised = || meta.version().is_ok_and(|version| version > earlier);
+    let is_finalised = || meta.version().is_ok_and(|version| version > VERSION_PREVIOUS);
     let was_finalised = is_finalised();
-    let probed = if earlier < Version(3) {
-        meta.propose(Probe {
-            later: earlier > Version::FIRST,
-        })
-        .await
-    } else if earlier == Version(4) {
-        meta.propose(RenewStreams { streams: Vec::new() }).await.map(drop)
-    } else if earlier == Version(5) {
-        meta.propose(ForgetOutboxPages::default()).await
-    } else if earlier == Version(6) {
-        let items = vec![QueueItem {
-            queue: StreamId(1),
-            change: QueueChange::Claim {
-                nonce: 0,
-                lease_ms: 1,
-                job_len: 1,
-            },
-        }];
-        meta.propose(ChangeQueues { items, now_ms: 0 }).await.map(drop)
-    } else {
-        let (stream, now_ms) = (StreamId(1), 0);
-        match meta.propose(RenewStream { stream, now_ms }).await {
-            // Only `apply` says that.
-            Err(MetaError::Refused(Refused::StreamGone)) => Ok(()),
-            other => other.map(drop),
-        }
-    };
+    let probed = meta.propose(Probe { later: true }).await;
     let wrong = match &probed {
         Ok(()) if !is_finalised() => Some("was taken before the upgrade was finalised".to_owned()),
         Err(MetaError::Refused(why)) if was_finalised => Some(format!("was refused afterwards: {why}")),

@@ -1,26 +1,15 @@
-//! What an earlier release knows of messages and rows, by its `.proto` files: it loses the rest in silence.
+//! What the previous release knows of messages and rows, by its `.proto` files: it loses the rest in silence.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use millrace_metadata::version::Version;
 use prost_reflect::prost::Message;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
 use crate::known::Known;
 
-/// The directories in `dev/releases/`, with the newest cluster version that each release knows. A release of the current
-/// version is left out: there is no upgrade from it to finalize.
-pub const RELEASES: [(&str, Version); 6] = [
-    ("030deb2", Version::FIRST),
-    ("1a52e65", Version(2)),
-    ("2f63f1d", Version(3)),
-    ("6a192bc", Version(4)),
-    ("a2e026f", Version(5)),
-    ("d33562c", Version(6)),
-];
-/// The command that finalises an upgrade.
-pub const SET_VERSION: &str = "Command.33";
+/// Its directory in `dev/releases/`.
+pub const RELEASE: &str = "d33562c";
 
 const PACKAGE: &str = "millrace.raft.v1.";
 /// The row of each family of the state.
@@ -94,16 +83,14 @@ const SYSTEM_ROWS: &[(&[u8], &str)] = &[
 ];
 
 pub struct Earlier {
-    pub name: &'static str,
-    pub version: Version,
     known: Known,
 }
 
 impl Earlier {
-    pub fn read((name, version): (&'static str, Version)) -> Self {
+    pub fn read() -> Self {
         let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/releases");
-        let known = Known::read(&[releases.join(name).join("proto")]);
-        Self { name, version, known }
+        let known = Known::read(&[releases.join(RELEASE).join("proto")]);
+        Self { known }
     }
 
     /// What it finds in a message, and what it does not. A message that cannot be read is left as it is.
@@ -112,7 +99,7 @@ impl Earlier {
         let descriptor = self.known.message(&format!("{PACKAGE}{name}"));
         let left = match DynamicMessage::decode(descriptor, bytes) {
             Ok(mut message) => {
-                lose(&mut message, self.version > Version::FIRST, &mut unknown);
+                lose(&mut message, &mut unknown);
                 message.encode_to_vec()
             }
             Err(_) => bytes.to_vec(),
@@ -149,20 +136,20 @@ impl Earlier {
 }
 
 /// Takes out what its definition lacks, also of messages in it.
-fn lose(message: &mut DynamicMessage, later_probe: bool, unknown: &mut BTreeSet<String>) {
+fn lose(message: &mut DynamicMessage, unknown: &mut BTreeSet<String>) {
     let name = message.descriptor().name().to_owned();
     let lost = message.take_unknown_fields();
     unknown.extend(lost.map(|field| format!("{name}.{}", field.number())));
-    if is_probe(message, later_probe) {
+    if is_probe(message) {
         message.clear_field_by_name("init_cell");
         unknown.insert("Probe".into());
     }
     for (_, value) in message.fields_mut() {
         match value {
-            Value::Message(held) => lose(held, later_probe, unknown),
+            Value::Message(held) => lose(held, unknown),
             Value::List(values) => {
                 let held = values.iter_mut().filter_map(Value::as_message_mut);
-                held.for_each(|held| lose(held, later_probe, unknown));
+                held.for_each(|held| lose(held, unknown));
             }
             _ => {}
         }
@@ -171,7 +158,7 @@ fn lose(message: &mut DynamicMessage, later_probe: bool, unknown: &mut BTreeSet<
 
 /// The command that tests alone have stands where the id of a cell is too short to be one. The earlier release refuses it
 /// as a command that it does not know.
-fn is_probe(message: &DynamicMessage, later: bool) -> bool {
+fn is_probe(message: &DynamicMessage) -> bool {
     let cell = message.get_field_by_name("init_cell");
     let id = cell.and_then(|cell| {
         cell.as_message()?
@@ -179,7 +166,7 @@ fn is_probe(message: &DynamicMessage, later: bool) -> bool {
             .map(|id| id.into_owned())
     });
     let is_set = message.has_field_by_name("init_cell");
-    is_set && id.is_some_and(|id| id.as_bytes().is_some_and(|id| id[..] == [u8::from(later)]))
+    is_set && id.is_some_and(|id| id.as_bytes().is_some_and(|id| id[..] == [1]))
 }
 
 #[cfg(test)]
@@ -193,48 +180,32 @@ mod tests {
 
     #[test]
     fn what_it_knows_stays_as_it_is_and_the_rest_is_lost_in_silence() {
-        let first = Earlier::read(RELEASES[0]);
+        let earlier = Earlier::read();
         let id = [7; 16];
         let known = held(1, &held(1, &held(1, &id)));
         assert_eq!(
-            first.read_message("ProposeRequest", &known),
+            earlier.read_message("ProposeRequest", &known),
             (known.clone(), BTreeSet::new())
         );
         // A field 15 of the command's message.
         let more = [held(1, &id), held(15, b"new")].concat();
-        let (left, unknown) = first.read_message("ProposeRequest", &held(1, &held(1, &more)));
+        let (left, unknown) = earlier.read_message("ProposeRequest", &held(1, &held(1, &more)));
         assert_eq!((left, unknown), (known, ["InitCell.15".to_owned()].into()));
     }
 
     #[test]
     fn a_command_that_it_does_not_know_has_no_kind_for_it() {
-        let first = Earlier::read(RELEASES[0]);
-        // Field 33, of which the tag takes two bytes.
-        let set_version = [0x8a, 0x02, 2, 0x08, 2];
-        let (left, unknown) = first.read_message("ProposeRequest", &held(1, &set_version));
-        assert_eq!((left, unknown), (held(1, &[]), [SET_VERSION.to_owned()].into()));
-        let probe = held(1, &held(1, &[0]));
-        let (left, unknown) = first.read_message("ProposeRequest", &held(1, &probe));
+        let earlier = Earlier::read();
+        let probe = held(1, &held(1, &[1]));
+        let (left, unknown) = earlier.read_message("ProposeRequest", &held(1, &probe));
         assert_eq!((left, unknown), (held(1, &[]), ["Probe".to_owned()].into()));
     }
 
     #[test]
-    fn the_second_release_knows_the_rows_of_version_2_and_no_others() {
-        let second = Earlier::read(RELEASES[1]);
-        assert!(second.read_row("system", b"version", &[0x08, 2]).1.is_empty());
-        assert!(second.read_row("system", b"root_secret/x", &[]).1.is_empty());
-        assert_eq!(second.read_row("system", b"later/x", &[]).0, None);
-    }
-
-    #[test]
-    fn it_has_no_row_for_a_version() {
-        let first = Earlier::read(RELEASES[0]);
-        let (left, unknown) = first.read_row("system", b"version", &[0x08, 1]);
-        assert!(left.is_none() && unknown.len() == 1, "{unknown:?}");
-        let cell = held(1, &[7; 16]);
-        assert_eq!(
-            first.read_row("system", b"cell", &cell),
-            (Some(cell), BTreeSet::new())
-        );
+    fn it_knows_the_rows_of_its_version_and_no_others() {
+        let earlier = Earlier::read();
+        assert!(earlier.read_row("system", b"version", &[0x08, 2]).1.is_empty());
+        assert!(earlier.read_row("system", b"root_secret/x", &[]).1.is_empty());
+        assert_eq!(earlier.read_row("system", b"later/x", &[]).0, None);
     }
 }

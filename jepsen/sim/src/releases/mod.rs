@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_metadata::state::table::{Table, VERSION, VersionTable};
-use millrace_metadata::version::{Release, TooNew, VERSION_MAX, Version};
+use millrace_metadata::version::{Release, TooNew, VERSION_MAX, VERSION_PREVIOUS};
 use millrace_raft::knowledge::Knowledge;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::FinalizeAfter;
@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use self::earlier::{Earlier, RELEASES};
+use self::earlier::{Earlier, RELEASE};
 use crate::findings::Findings;
 
 /// What is drawn about releases depends on the seed with this, so that nothing else does.
@@ -33,7 +33,7 @@ const NOTICED_AFTER: Duration = Duration::from_secs(3);
 /// What a machine runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// One of the kept releases.
+    /// The previous release.
     Earlier,
     /// This one.
     Later,
@@ -45,6 +45,8 @@ pub struct Releases {
     earlier: Arc<Earlier>,
     machines: Arc<Mutex<Machines>>,
     findings: Findings,
+    /// Whether the cluster begins at the minimum version, instead of the newest one of the earlier release.
+    begins_at_minimum: bool,
     finalize_after: FinalizeAfter,
 }
 
@@ -95,25 +97,12 @@ pub fn draw(seed: u64) -> bool {
 impl Releases {
     /// Of a cluster that is being upgraded: at least one node has the earlier release.
     pub fn new(seed: u64, nodes: u64, findings: Findings) -> Self {
-        Self::of(RELEASES[seed as usize % 2], seed, nodes, findings)
-    }
-
-    /// Of a cluster whose nodes all begin with the release of this cluster version.
-    pub fn of_version(version: usize, seed: u64, nodes: u64, findings: Findings) -> Self {
-        Self::of(RELEASES[version - 1], seed, nodes, findings)
-    }
-
-    fn of(earlier: (&'static str, Version), seed: u64, nodes: u64, findings: Findings) -> Self {
         // Another number than the one that decides whether there is an upgrade.
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let upgraded = rng.random_range(0..nodes);
-        let earlier = Earlier::read(earlier);
         // A cluster reaches the earlier release's version only if all nodes begin with that release.
-        let upgraded = if earlier.version == Version::FIRST {
-            upgraded
-        } else {
-            0
-        };
+        let begins_at_minimum = seed.is_multiple_of(2);
+        let upgraded = if begins_at_minimum { upgraded } else { 0 };
         let machine = |number| {
             let program = if number <= upgraded {
                 Program::Later
@@ -135,27 +124,23 @@ impl Releases {
             .random::<bool>()
             .then(|| Duration::from_millis(rng.random_range(500..4_000)));
         Self {
-            earlier: Arc::new(earlier),
+            earlier: Arc::new(Earlier::read()),
             machines: Arc::new(Mutex::new(Machines {
                 all: (1..=nodes).map(machine).collect(),
                 is_finalised: false,
             })),
             findings,
+            begins_at_minimum,
             finalize_after: FinalizeAfter(after),
         }
     }
 
-    /// The setting of the node's process. The earlier release raises the cluster to its own version at once.
+    /// The setting of the node's process. The earlier release raises the cluster to its own version at once, or never.
     pub fn finalize_after(&self, node: u64) -> FinalizeAfter {
         match self.lock().of(node).runs {
-            Program::Earlier if self.earlier.version > Version::FIRST => FinalizeAfter(Some(Duration::ZERO)),
-            _ => self.finalize_after,
+            Program::Earlier => FinalizeAfter((!self.begins_at_minimum).then_some(Duration::ZERO)),
+            Program::Later => self.finalize_after,
         }
-    }
-
-    /// The newest cluster version that the earlier release knows.
-    pub fn earlier_version(&self) -> Version {
-        self.earlier.version
     }
 
     /// Begins a process of what the machine has installed, and answers its surroundings.
@@ -173,8 +158,8 @@ impl Releases {
         Env {
             release: match machine.runs {
                 Program::Earlier => Release {
-                    name: self.earlier.name.into(),
-                    version_max: self.earlier.version,
+                    name: RELEASE.into(),
+                    version_max: VERSION_PREVIOUS,
                 },
                 Program::Later => Release::default(),
             },
@@ -215,7 +200,7 @@ impl Releases {
         let machine = machines.of(node);
         let too_new = TooNew {
             needs: VERSION_MAX,
-            knows: self.earlier.version,
+            knows: VERSION_PREVIOUS,
         };
         let refuses = machine.runs == Program::Earlier && why.contains(&too_new.to_string());
         if refuses {
@@ -262,8 +247,8 @@ impl Machines {
 
 impl Process {
     fn wrong(&self, what: &str, unknown: &BTreeSet<String>) {
-        let (node, earlier) = (self.node, self.releases.earlier.name);
-        let text = format!("upgrade: node {node} {what} what {earlier} does not know: {unknown:?}");
+        let node = self.node;
+        let text = format!("upgrade: node {node} {what} what {RELEASE} does not know: {unknown:?}");
         self.releases.findings.add(text);
     }
 }
@@ -277,17 +262,15 @@ impl Knowledge for Process {
         drop(machines);
         if self.program == Program::Earlier && machine.has_gone_on {
             let text = format!(
-                "upgrade: node {} went back to {} after its state had gone on",
-                self.node, self.releases.earlier.name
+                "upgrade: node {} went back to {RELEASE} after its state had gone on",
+                self.node
             );
             self.releases.findings.add(text);
         }
         if !unknown.is_empty() {
-            // It is finalised by a command that the first release does not know.
-            let is_about_to_be = unknown.iter().eq([earlier::SET_VERSION]);
             match machine.could_follow {
                 false => self.wrong("never could follow, and is sent", &unknown),
-                true if is_finalised || is_about_to_be => {}
+                true if is_finalised => {}
                 true => self.wrong("may go back, and is sent", &unknown),
             }
         }
@@ -300,7 +283,7 @@ impl Knowledge for Process {
     fn row(&self, family: &str, key: &[u8], row: Vec<u8>) -> Option<Vec<u8>> {
         if family == VersionTable::FAMILY.name()
             && key == VERSION
-            && VersionTable::decode(&(), &row).is_ok_and(|version| version > self.releases.earlier.version)
+            && VersionTable::decode(&(), &row).is_ok_and(|version| version > VERSION_PREVIOUS)
         {
             let mut machines = self.releases.lock();
             machines.is_finalised = true;

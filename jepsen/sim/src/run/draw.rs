@@ -29,28 +29,20 @@ const ZONES_SEED: u64 = 0x5a4f_4e45;
 const HANDOVER_SEED: u64 = 0x4841_4e44;
 /// Mixed into the seed for the choice of a run in which zones are replaced by URL.
 const RELOCATION_SEED: u64 = 0x5245_4c4f_4341;
-/// Mixed into the seed for the choice of a series of an elastic cell, and of the cluster version.
+/// Mixed into the seed for the choice of a series of an elastic cell.
 const ELASTIC_SEED: u64 = 0x4f46_4645_5253;
 /// Mixed into the seed for the choice of a run under pressure, and of a port that is cut.
 const PROGRESS_SEED: u64 = 0x5052_4f47_5245;
 /// Mixed into the seed for the choice of the workload `durable`.
 const DURABLE_SEED: u64 = 0x4455_5241_424c;
 
-/// The releases that the nodes of a run have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Versions {
-    Newest,
-    /// All stay with the release of cluster version 2.
-    Second,
-    Upgraded,
-}
-
 /// Everything about a run that is decided before it begins.
 pub struct Drawn {
     pub workload: Workload,
     pub class: StorageClass,
     pub shape: Shape,
-    pub versions: Versions,
+    /// Whether nodes begin with the previous release.
+    pub is_upgraded: bool,
     pub kinds: Vec<Kind>,
     pub series: Option<Series>,
     /// Whether the cell changes all the time, besides the faults.
@@ -74,10 +66,6 @@ impl Run {
         let standalone = Standalone::draw(self.seed, self.wants_standalone()?);
         let is_cluster = standalone.is_none();
         let must_recover = self.recover == Some(true);
-        ensure!(
-            !matches!(self.cluster_version, Some(3 | 4)),
-            "--cluster-version must be 2 or 5; only an upgrade begins at version 3 or 4"
-        );
         let is_unspecified =
             draws_faults && self.series.is_none() && self.workload.is_none() && self.is_ordinary();
         let series = Series::draw_expiry(self.seed);
@@ -92,7 +80,6 @@ impl Run {
         let draws_durable = draws_faults
             && self.series.is_none()
             && !must_recover
-            && self.cluster_version != Some(2)
             && SmallRng::seed_from_u64(self.seed ^ DURABLE_SEED).random_ratio(1, 6);
         let chosen = self.workload.or(draws_durable.then_some(Workload::Durable));
         // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
@@ -100,23 +87,15 @@ impl Run {
         let hands_over =
             is_cluster && draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
         let handover = [Series::Handover, Series::LongHandover][of_handovers.random_range(0..2)];
-        // Half of those stay at version 2, where a move takes records along. Of the other runs, one in three has a series of
-        // an elastic cell.
+        // Of the other runs, one in three has a series of an elastic cell. The unused draw keeps the runs of saved seeds.
         let mut of_elastic = SmallRng::seed_from_u64(self.seed ^ ELASTIC_SEED);
-        let (is_half, is_third): (bool, bool) = (of_elastic.random(), of_elastic.random_ratio(1, 3));
+        let (_, is_third): (bool, bool) = (of_elastic.random(), of_elastic.random_ratio(1, 3));
         let may_be_older = !must_recover
             && !self.lacks_a_store()
             && self.elastic != Some(true)
             && chosen != Some(Workload::Durable);
-        let stays_at_2 = self.cluster_version.map_or(
-            hands_over
-                && is_half
-                && may_be_older
-                && ![self.watches, self.queues, self.erasure].contains(&Some(true)),
-            |version| version == 2,
-        );
         let may_draw_series = is_cluster && draws_faults && self.series.is_none() && !hands_over;
-        let is_elastic = may_draw_series && !stays_at_2 && is_third && self.elastic != Some(false);
+        let is_elastic = may_draw_series && is_third && self.elastic != Some(false);
         let series = hands_over.then_some(handover).or(self.series);
         let series = series.or(is_elastic.then(|| Series::draw_elastic(&mut of_elastic)));
         // One in four of the remaining runs is under pressure, unless it is to be of another kind.
@@ -179,8 +158,7 @@ impl Run {
             if of_progress.random_ratio(1, 6) {
                 kinds.push([Kind::ForwardCut, Kind::ClusterCut][of_progress.random_range(0..2)]);
             }
-            let may_upgrade = may_be_older && !stays_at_2 && self.cluster_version.is_none();
-            let may_upgrade = may_upgrade && !series.is_some_and(Series::is_elastic);
+            let may_upgrade = may_be_older && !series.is_some_and(Series::is_elastic);
             if self.schedule.is_none() && releases::draw(self.seed) && may_upgrade {
                 kinds.push(Kind::Release);
             }
@@ -190,14 +168,7 @@ impl Run {
             Some(_) => self.has_planned(Kind::Release),
             None => kinds.contains(&Kind::Release),
         };
-        let versions = match (is_upgraded, stays_at_2) {
-            (true, true) => bail!("the fault release cannot be combined with --cluster-version 2"),
-            (true, false) => Versions::Upgraded,
-            (false, true) => Versions::Second,
-            (false, false) => Versions::Newest,
-        };
-        let is_newest = versions == Versions::Newest;
-        // An earlier release may know neither a cell without a standard store nor the URL of a zone.
+        let is_newest = !is_upgraded;
         let draws_zones = class == StorageClass::Express && draws_faults && is_newest;
         let layout = self.layout.unwrap_or(match self.class {
             None if draws_zones => Layout::draw(self.seed, self.nodes),
@@ -210,7 +181,6 @@ impl Run {
         // With a schedule, the drawn kinds do not happen.
         let happens = |kind| self.has_planned(kind) || (self.schedule.is_none() && has(kind));
         self.check_zones(class, layout, happens)?;
-        // The earlier release asks for no tokens.
         let has_tenants = is_newest
             && tenants::draw(
                 self.seed,
@@ -230,7 +200,7 @@ impl Run {
         );
         let draws_recovery = draws_faults && self.workload.is_none() && recovery::draw(self.seed);
         let recovers = can_recover && self.recover.unwrap_or(draws_recovery);
-        let draws_churn = is_cluster && draws_faults && !stays_at_2 && elastic::draw_churn(self.seed);
+        let draws_churn = is_cluster && draws_faults && elastic::draw_churn(self.seed);
         let churns = self.elastic.unwrap_or(draws_churn);
         let needs_guests = has(Kind::Worker) || has(Kind::Cache) || series == Some(Series::Scaling);
         ensure!(
@@ -239,8 +209,7 @@ impl Run {
         );
         let has_guests = is_newest && (needs_guests || churns);
         let is_elastic = churns || has_guests || series.is_some_and(Series::is_elastic);
-        // Before version 3 every node runs every task.
-        let (are_alike, scales) = (recovers || !is_newest, series == Some(Series::Scaling));
+        let (are_alike, scales) = (recovers, series == Some(Series::Scaling));
         let elastic = is_elastic.then(|| Elastic::draw(self.seed, self.nodes, are_alike, scales));
         let disaster = recovers.then(|| Disaster::draw(self.seed, self.nodes, is_elastic));
         if has_tenants {
@@ -288,19 +257,18 @@ impl Run {
             erasure: None,
         };
         // Those workloads need their own size of flushes.
-        let draws_erasure =
-            draws_faults && !stays_at_2 && !matches!(workload, Workload::Skewed | Workload::Lagging);
+        let draws_erasure = draws_faults && !matches!(workload, Workload::Skewed | Workload::Lagging);
         let shape = Erasure::draw(
             self.seed,
             self.erasure.or((!draws_erasure).then_some(false)),
             shape,
         );
-        let draws_consumers = draws_faults && self.series.is_none() && !stays_at_2;
+        let draws_consumers = draws_faults && self.series.is_none();
         Ok(Drawn {
             workload,
             class,
             shape,
-            versions,
+            is_upgraded,
             kinds,
             series,
             churns,
@@ -326,7 +294,6 @@ impl Run {
             let has_faults = self.faults.is_some() || self.schedule.is_some() || self.series.is_some();
             return Ok((has_faults
                 || self.class.is_some()
-                || self.cluster_version.is_some()
                 || self.elastic == Some(true)
                 || self.metadata.is_some()
                 || self.lacks_a_store()
@@ -342,10 +309,7 @@ impl Run {
             "--class express requires --metadata disk"
         );
         ensure!(!self.lacks_a_store(), "this --layout requires --metadata disk");
-        ensure!(
-            self.elastic != Some(true) && self.cluster_version.is_none(),
-            "--elastic and --cluster-version require --metadata disk"
-        );
+        ensure!(self.elastic != Some(true), "--elastic requires --metadata disk");
         if let Some(kind) = kinds.iter().find(|kind| !Kind::STANDALONE.contains(kind)) {
             bail!("the fault {kind:?} requires --metadata disk");
         }
@@ -369,10 +333,7 @@ impl Run {
             self.queues,
             self.erasure,
         ];
-        !wishes.contains(&Some(true))
-            && self.tight.is_none()
-            && self.layout.is_none()
-            && self.cluster_version.is_none()
+        !wishes.contains(&Some(true)) && self.tight.is_none() && self.layout.is_none()
     }
 
     fn lacks_a_store(&self) -> bool {

@@ -19,7 +19,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
-use self::draw::{Drawn, Versions};
+use self::draw::Drawn;
 use crate::ambient::Machine;
 use crate::backups::{Audit, Backups, Expiry, Oracle};
 use crate::clients::{Clients, Phase, Seen};
@@ -105,8 +105,6 @@ pub struct Run {
     /// Whether streams move, channels retire, and workers and caches come and go all the time. `None`: drawn, if the faults
     /// are.
     pub elastic: Option<bool>,
-    /// From beginning to end. `None`: drawn, if the faults are.
-    pub cluster_version: Option<u32>,
     pub nodes: u64,
     /// Mean pause of a client between two operations.
     pub pause: Duration,
@@ -146,7 +144,7 @@ impl Run {
             workload,
             class,
             shape,
-            versions,
+            is_upgraded,
             kinds,
             series,
             churns,
@@ -168,7 +166,7 @@ impl Run {
         let (is_cluster, recovers) = (standalone.is_none(), disaster.is_some());
         let churn = if churns { ", churn" } else { "" };
         trace.line(&format!(
-            "seed {}, {workload:?}, {class:?}, {versions:?}, {shape:?}, faults {kinds:?}{churn} and {series:?}",
+            "seed {}, {workload:?}, {class:?}, {shape:?}, faults {kinds:?}{churn} and {series:?}",
             self.seed
         ));
         let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
@@ -187,29 +185,7 @@ impl Run {
             target: shape.backups.map(|plan| plan.target(trace)),
             trace: trace.clone(),
             findings: findings.clone(),
-            releases: match versions {
-                Versions::Newest => None,
-                Versions::Second => Some(Releases::of_version(2, self.seed, self.nodes, findings.clone())),
-                Versions::Upgraded if self.workload.is_none() && self.seed.is_multiple_of(4) => {
-                    Some(Releases::of_version(3, self.seed, self.nodes, findings.clone()))
-                }
-                Versions::Upgraded
-                    if self.workload.is_none_or(|it| it == Workload::Durable) && self.seed % 4 == 3 =>
-                {
-                    let version = match self.seed % 16 {
-                        7 => 5,
-                        15 => 6,
-                        _ => 4,
-                    };
-                    Some(Releases::of_version(
-                        version,
-                        self.seed,
-                        self.nodes,
-                        findings.clone(),
-                    ))
-                }
-                Versions::Upgraded => Some(Releases::new(self.seed, self.nodes, findings.clone())),
-            },
+            releases: is_upgraded.then(|| Releases::new(self.seed, self.nodes, findings.clone())),
             balancer: Balancer::default(),
             recovery: Recovery::default(),
             events: Events::new(findings.clone()),
@@ -247,7 +223,7 @@ impl Run {
         let progress = tight.filter(|_| series == Some(Series::Pressure));
         let progress = progress.map(|tight| Progress::new(self.nodes, tight.append_bytes, findings.clone()));
         let is_watched = series.is_some_and(Series::is_about_expiry) && clocks_agree && !recovers;
-        let watchers = (is_watched && versions == Versions::Newest).then(|| {
+        let watchers = (is_watched && !is_upgraded).then(|| {
             Rc::new(Watchers {
                 doors: (1..=self.nodes)
                     .map(|node| door(node).with_patience(expiry::PATIENCE))
@@ -311,7 +287,7 @@ impl Run {
         });
         let mut ending = (!has_wrong_clock).then(|| Ending::new(shape.flush_interval));
         // A recovery and a standalone node decide for themselves which processes run.
-        let builds = |it| Builds::new(it, versions == Versions::Upgraded, is_cluster && !recovers);
+        let builds = |it| Builds::new(it, is_upgraded, is_cluster && !recovers);
         let mut builds = shape.lifetimes.map(builds);
         let mut formed: Option<Duration> = None;
         let mut looked = Duration::ZERO;

@@ -75,7 +75,7 @@ impl Watches {
         }
     }
 
-    /// Updates the ledger, and creates the watches once the cluster version allows it.
+    /// Updates the ledger, and creates the watches.
     pub fn step(
         &self,
         now: Duration,
@@ -88,7 +88,7 @@ impl Watches {
             return Ok(());
         };
         self.update(meta)?;
-        if self.exist() || now < self.create_at.get() || !meta.version()?.has(Feature::Watches) {
+        if self.exist() || now < self.create_at.get() {
             return Ok(());
         }
         self.create_at.set(now + RETRY_PAUSE);

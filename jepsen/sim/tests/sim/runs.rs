@@ -71,7 +71,7 @@ fn a_few_seeds_find_nothing_wrong() {
     );
 }
 
-/// These seeds draw a handover at version 2, the series `scaling`, and the series `speculation`. Backups and lifetimes
+/// These seeds draw a handover, the series `scaling`, and the series `speculation`. Backups and lifetimes
 /// would only take time.
 #[test]
 #[ignore = "takes minutes"]
@@ -95,7 +95,6 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
     let printed = ["8", "31", "69"].map(run).concat();
     for what in [
         "speculative moves",
-        "earlier moves",
         "withdrawn offers",
         "retirements",
         "reopenings",
@@ -212,7 +211,7 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
     assert!(runs.any(|run| lines.iter().all(|line| run.contains(line))));
 }
 
-/// Two seeds, one for each earlier release.
+/// Two seeds, one for each version that an upgrade begins at.
 #[test]
 #[ignore = "takes minutes"]
 fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() {

@@ -1,6 +1,5 @@
 //! The cell, its stores, its nodes and its version.
 
-use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, Incarnation};
 
 use super::Outcome;
@@ -14,7 +13,6 @@ use crate::refused::Refused;
 use crate::state::table::{CellTable, Nodes, ReadTable, UsageReports, VersionTable, ZoneRows, Zones};
 use crate::state::txn::Txn;
 use crate::version::Feature;
-use crate::version::Version;
 
 /// Bytes of a node's availability zone, and of its address.
 const NODE_TEXT_MAX: usize = 256;
@@ -26,9 +24,6 @@ const ZONES_MAX: usize = 64;
 const FORMER_MAX: usize = 64;
 
 pub fn init(txn: &mut Txn<'_>, c: &InitCell) -> Outcome<Response> {
-    if planted(Bug::RowTooNew) {
-        txn.write::<VersionTable>(&(), &Version::FIRST);
-    }
     match txn.row::<CellTable>(&())? {
         None => txn.write::<CellTable>(&(), &c.cell_id),
         Some(cell_id) if cell_id == c.cell_id => {}

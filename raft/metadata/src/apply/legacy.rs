@@ -29,7 +29,7 @@ pub fn move_stream(txn: &mut Txn<'_>, c: &MoveStream, index: u64) -> Outcome<Res
         Some(open) if stream.last_closed == c.streamlet && open.channel == c.to => return Ok(moved(open)),
         _ => return Err(Refused::StreamletNotOpen(c.streamlet).into()),
     };
-    // The entry may have lost its frames on its way into the log: see `Meta::without_outdated_records`.
+    // Its proposer may have left the frames out, so it must be refused whatever it carries.
     if txn.version()?.has(Feature::SpeculativeMoves) {
         return Err(Refused::MoveOutdated.into());
     }

@@ -63,7 +63,8 @@ pub fn insert(txn: &mut Txn<'_>, stream: &mut StreamRecord) -> Outcome<()> {
     if txn.row::<Streams>(&stream.id)?.is_some() {
         return Err(Refused::IdTaken.into());
     }
-    stream.checks_key = stream.cipher.is_some() && txn.version()?.has(Feature::KeyChecks);
+    stream.checks_key =
+        (stream.cipher.is_some() && txn.version()?.has(Feature::KeyChecks)) || planted(Bug::RowTooNew);
     write(txn, stream);
     quotas::stream_changed(txn, stream, 1)
 }

@@ -1,44 +1,11 @@
 //! The version of the cluster that the fields of a command need, where it got some later than itself.
 
-use millrace_api::config::{Cipher, Patch};
-use millrace_api::name::ClassName;
-
 use super::{
-    BeginImport, ChangeQueues, ChangeRoster, Command, CommitFlush, CommitMerge, CompleteMove, CreateBasin,
-    CreateStream, CreateWatch, DeactivateStream, DeactivateStreams, EndImport, FinishFork, ForgetRevocation,
-    IssueToken, MirrorAccount, QueueChange, ReconfigureBasin, ReconfigureStream, RecordUsage, RevokeToken,
-    RevokeTokenTree, SetAccount, SetUptime, UnpackChain,
+    ChangeQueues, ChangeRoster, CommitFlush, CommitMerge, CreateWatch, FinishFork, ForgetRevocation,
+    MirrorAccount, QueueChange, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount, SetUptime,
+    UnpackChain,
 };
 use crate::version::{Feature, Version};
-
-impl CreateBasin {
-    pub fn fields_need(&self) -> Version {
-        let encrypts = self.config.stream_cipher.is_some();
-        needed_if(Feature::ClassNames, self.class_name.is_some())
-            .max(needed_if(Feature::Encryption, encrypts))
-    }
-}
-
-impl ReconfigureBasin {
-    pub fn fields_need(&self) -> Version {
-        let encrypts = matches!(self.change.stream_cipher, Patch::Set(_));
-        needed_if(Feature::ClassNames, self.class_name.is_some())
-            .max(needed_if(Feature::Encryption, encrypts))
-    }
-}
-
-impl CreateStream {
-    pub fn fields_need(&self) -> Version {
-        needed_if(Feature::ClassNames, self.class_name.is_some())
-    }
-}
-
-impl ReconfigureStream {
-    pub fn fields_need(&self) -> Version {
-        needed_if(Feature::ClassNames, self.class_name.is_some())
-            .max(needed_if(Feature::EmptyTimerReset, self.now_ms.is_some()))
-    }
-}
 
 impl RecordUsage {
     pub fn fields_need(&self) -> Version {
@@ -46,66 +13,13 @@ impl RecordUsage {
     }
 }
 
-impl IssueToken {
-    pub fn fields_need(&self) -> Version {
-        if self.token.issuers.is_empty() && self.quotas.is_empty() {
-            Version::FIRST
-        } else {
-            Feature::Quotas.since()
-        }
-    }
-}
-
 impl CommitFlush {
     pub fn fields_need(&self) -> Version {
         let mut producers = self.streams.iter().flat_map(|it| &it.producers);
-        needed_if(
-            Feature::DurableStreams,
-            self.streams
-                .iter()
-                .any(|it| it.fencing.closed_at.is_some() || it.producers.is_some()),
-        )
-        .max(needed_if(
-            Feature::KeyChecks,
-            producers.any(|it| it.key_check.is_some()),
-        ))
-        .max(needed_if(
+        needed_if(Feature::KeyChecks, producers.any(|it| it.key_check.is_some())).max(needed_if(
             Feature::QueueSkips,
             self.streams.iter().any(|it| !it.commands.is_empty()),
         ))
-    }
-}
-
-impl DeactivateStream {
-    pub fn fields_need(&self) -> Version {
-        needed_if(Feature::DurableStreams, self.fencing.closed_at.is_some())
-    }
-}
-
-impl DeactivateStreams {
-    pub fn fields_need(&self) -> Version {
-        needed_if(
-            Feature::DurableStreams,
-            self.streams.iter().any(|it| it.fencing.closed_at.is_some()),
-        )
-    }
-}
-
-impl CompleteMove {
-    pub fn fields_need(&self) -> Version {
-        needed_if(Feature::DurableStreams, self.fencing.closed_at.is_some())
-    }
-}
-
-impl BeginImport {
-    pub fn fields_need(&self) -> Version {
-        needed_if(Feature::DurableStreams, self.json)
-    }
-}
-
-impl EndImport {
-    pub fn fields_need(&self) -> Version {
-        needed_if(Feature::DurableStreams, self.durable.is_some())
     }
 }
 
@@ -202,30 +116,4 @@ impl SetAccount {
 
 fn needed_if(feature: Feature, is_used: bool) -> Version {
     if is_used { feature.since() } else { Version::FIRST }
-}
-
-impl Command {
-    /// The storage class that it asks for, if that is none of those that version 1 of the cluster can keep.
-    pub fn class_name(&self) -> Option<&ClassName> {
-        match self {
-            Command::CreateBasin(c) => c.class_name.as_ref(),
-            Command::ReconfigureBasin(c) => c.class_name.as_ref(),
-            Command::CreateStream(c) => c.class_name.as_ref(),
-            Command::ReconfigureStream(c) => c.class_name.as_ref(),
-            _ => None,
-        }
-    }
-
-    /// The cipher that it has a basin give its streams. Members of version 1 of the cluster would store their records in
-    /// clear.
-    pub fn cipher(&self) -> Option<Cipher> {
-        match self {
-            Command::CreateBasin(c) => c.config.stream_cipher,
-            Command::ReconfigureBasin(c) => match c.change.stream_cipher {
-                Patch::Set(cipher) => Some(cipher),
-                Patch::Keep | Patch::Clear => None,
-            },
-            _ => None,
-        }
-    }
 }

@@ -4,16 +4,14 @@ use millrace_api::config::{Patch, RetentionPolicy, StreamReconfiguration};
 use millrace_api::id::StreamId;
 use millrace_metadata::command::*;
 use millrace_metadata::query::Due;
-use millrace_metadata::version::Feature;
+use millrace_metadata::version::Version;
 
 use super::harness::*;
 
 /// Active streams 1 and 2, each with segments of 10 records and 80 metered bytes that were flushed at 5,000 ms.
 pub fn indexed(segments: usize) -> Model {
     let mut model = Model::with_active(&[1, 2]);
-    model.ok(SetVersion {
-        version: Feature::StreamIndex.since(),
-    });
+    model.ok(SetVersion { version: Version(3) });
     model.ok(IndexStreams { limit: 0 });
     for _ in 0..segments {
         model.ok(model.flush_of(&[(1, 10), (2, 10)]));

@@ -11,7 +11,7 @@ use millrace_metadata::query::View;
 use millrace_metadata::record::*;
 use millrace_metadata::state::kv::Read;
 use millrace_metadata::state::table::*;
-use millrace_metadata::version::{Feature, VERSION_MAX, Version};
+use millrace_metadata::version::{VERSION_MAX, Version};
 use proptest::prelude::*;
 
 use super::harness::*;
@@ -327,90 +327,31 @@ fn leave_out_later(version: Version, command: &mut Command) {
         return;
     }
     match command {
-        Command::CreateBasin(c) => (c.class_name, c.config.stream_cipher) = (None, None),
-        Command::ReconfigureBasin(c) => {
-            (c.class_name, c.change.stream_cipher) = (None, Patch::Keep);
-        }
-        Command::CreateStream(c) => c.class_name = None,
         Command::CommitMerge(c) => (c.read_at_ms, c.omits_trimmed) = (None, false),
         Command::UnpackChain(c) => c.for_erasure = false,
-        Command::ReconfigureStream(c) => (c.class_name, c.now_ms) = (None, None),
-        Command::DeactivateStream(c) => c.fencing.closed_at = None,
         Command::CommitFlush(c) => {
             for flushed in &mut c.streams {
                 (flushed.fencing.closed_at, flushed.producers) = (None, None);
             }
         }
-        Command::CreateWatch(c) if version.has(Feature::Watches) => {
-            (c.watch.creator, c.watch.max_attempts) = (None, None);
-        }
-        Command::FinishFork(c) if version.has(Feature::DurableStreams) => c.body_from = None,
-        Command::CreateDurableStream(_)
-        | Command::ForgetOutboxPages(_)
+        Command::CreateWatch(c) => (c.watch.creator, c.watch.max_attempts) = (None, None),
+        Command::FinishFork(c) => c.body_from = None,
+        Command::RecordUsage(c) => c.second = 0,
+        Command::ForgetOutboxPages(_)
         | Command::ChangeQueues(_)
-        | Command::FinishFork(_)
-        | Command::RenewStream(_)
-        | Command::RenewStreams(_)
         | Command::SetUptime(_)
-        | Command::ExpireRecords(_)
-        | Command::DeleteDueStreams(_)
-        | Command::CloseStreamlets(_)
-        | Command::MarkSorted(_)
         | Command::AdvanceErasure(_)
         | Command::MarkForErasure(_)
         | Command::ReleaseObject(_)
-        | Command::CreateWatch(_)
         | Command::SetAccount(_)
         | Command::ChangeRoster(_)
         | Command::MirrorAccount(_)
-        | Command::ReserveBasin(_)
-        | Command::UpdateDirectory(_)
-        | Command::CloseReservation(_)
         | Command::ForgetRevocation(_)
-        | Command::LeaveAccount(_)
-        | Command::ForgetEvents(_)
-        | Command::ExpireStream(_) => *command = CompareState {}.into(),
-        Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::CreateBasinBy(_)
-        | Command::CreateStreamWithin(_)
-        | Command::CountStreams(_)
+        | Command::RevokeToken(_)
         | Command::RevokeTokenTree(_)
-        | Command::ForgetExpiredTokens(_) => *command = CompareState {}.into(),
-        Command::RecordUsage(c) if version.has(Feature::Usage) => c.second = 0,
-        Command::RecordUsage(_)
-        | Command::FoldUsage(_)
-        | Command::MoveStream(_)
-        | Command::RegisterFrontend(_)
-        | Command::ForgetFrontend(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::CloseChannel(_) | Command::RetireChannel(_) | Command::ReopenChannel(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::OfferStream(_) | Command::CompleteMove(_) | Command::WithdrawOffer(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::CreateActiveStream(_) | Command::DeactivateStreams(_) | Command::PurgeStreams(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::IndexStreams(_) | Command::RebuildStreamIndex(_) => *command = CompareState {}.into(),
-        Command::SumState(_) | Command::RelocateZone(_) => *command = CompareState {}.into(),
-        Command::SetAuditRun(_) | Command::DeclareSettings(_) | Command::DropTrimmedSegments(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
-        Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {
-            *command = CompareState {}.into();
-        }
-        Command::BeginImport(_)
-        | Command::SkipImport(_)
-        | Command::NoteImportVerified(_)
-        | Command::EndImport(_)
-        | Command::AbandonImport(_)
-        | Command::ForgetProducers(_)
-        | Command::SetBasinImport(_) => *command = CompareState {}.into(),
+        | Command::SetAuditRun(_)
+        | Command::DeclareSettings(_)
+        | Command::DropTrimmedSegments(_) => *command = CompareState {}.into(),
         other => panic!("{other} gets into the log all the same"),
     }
 }

@@ -9,7 +9,6 @@ use crate::record::{Fencing, Producers};
 use crate::refused::Refused;
 use crate::testing::harness::*;
 use crate::testing::import::{ID, begin, end, imported, set_basin};
-use crate::version::Version;
 const START: u64 = 1 << 62;
 
 fn skip(to: u64) -> SkipImport {
@@ -39,7 +38,6 @@ fn with_records() -> Model {
 #[test]
 fn an_import_is_resumed_only_with_its_origin_and_cipher() {
     let mut model = Model::with_channel();
-    assert_eq!(Command::from(begin("s", 1, 0)).needs(), Version(3));
     let made = model.ok(begin("s", 1, START)).stream;
     assert_eq!((made.tail, made.trim), (StreamPosition::new(START, 7), START));
     assert_eq!(model.ok(begin("s", 1, START)).outcome, Outcome::Created);
@@ -139,15 +137,12 @@ fn the_end_sets_the_state_of_the_source_if_it_fits_the_records() {
         json: true,
         ..begin("s", 1, START)
     };
-    assert_eq!(Command::from(begin_json.clone()).needs(), Version(4));
     let begun = model.ok(begin_json).stream;
     assert!(begun.is_json());
     let good = EndImport {
         durable: Some(imported(Some(START - 1))),
         ..end(begun.tail)
     };
-    assert_eq!(Command::from(good.clone()).needs(), Version(4));
-    assert_eq!(Command::from(end(begun.tail)).needs(), Version(3));
     let mistakes: [fn(&mut ImportedState); 5] = [
         |it| it.closed_at = Some(START),
         |it| it.settings.tags.own = 0,

@@ -10,7 +10,6 @@ use crate::record::AccessTokenRecord;
 use crate::refused::Refused;
 use crate::testing::harness::{Model, basin_name, create_basin, create_stream, delete_stream};
 use crate::testing::random_quotas::check;
-use crate::version::Version;
 
 fn child(of: &AccessTokenRecord, id: &str, secret: u8) -> AccessTokenRecord {
     AccessTokenRecord {
@@ -29,16 +28,6 @@ fn tree(top: &AccessTokenRecord) -> RevokeTokenTree {
 fn quota(id: &str, most: u64) -> Vec<Quota> {
     let token = AccessTokenId::new(id).unwrap();
     vec![Quota { token, most }]
-}
-
-#[test]
-fn issuers_and_quotas_need_version_3() {
-    let top = token("top", 1);
-    let needs = |command: IssueToken| Command::from(command).needs();
-    assert_eq!(needs(issue(top.clone())), Version(2));
-    assert_eq!(needs(issue(child(&top, "child", 2))), Version(3));
-    let quotas = quota("top", 1);
-    assert_eq!(needs(IssueToken { quotas, ..issue(top) }), Version(3));
 }
 
 #[test]

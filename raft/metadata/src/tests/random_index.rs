@@ -6,7 +6,7 @@ use crate::command::*;
 use crate::testing::harness::Model;
 use crate::testing::random::{command, steer, world};
 use crate::testing::random_index::check;
-use crate::version::{Feature, VERSION_MAX, Version};
+use crate::version::{VERSION_MAX, Version};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
@@ -20,7 +20,7 @@ proptest! {
     ) {
         let mut model = Model::at(Version(earlier));
         let upgrade: Vec<Command> = vec![
-            SetVersion { version: Feature::StreamIndex.since() }.into(),
+            SetVersion { version: Version(3) }.into(),
             IndexStreams { limit: first_limit }.into(),
         ];
         for command in [world(), before, upgrade, after].concat() {

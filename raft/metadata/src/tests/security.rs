@@ -1,10 +1,9 @@
 //! The security settings of the cluster.
 
-use crate::command::{Command, RaiseSecurity, SetSecurity};
+use crate::command::{RaiseSecurity, SetSecurity};
 use crate::record::Security;
 use crate::testing::harness::Model;
 use crate::testing::security::settings;
-use crate::version::Version;
 
 #[test]
 fn nodes_only_raise_the_settings_and_an_operator_replaces_them() {
@@ -23,9 +22,4 @@ fn nodes_only_raise_the_settings_and_an_operator_replaces_them() {
     model.ok(SetSecurity(Security::default()));
     assert!(model.view().is_security_set().unwrap());
     assert_eq!(model.view().security().unwrap(), Some(Security::default()));
-    let commands: [Command; 2] = [
-        RaiseSecurity(Security::default()).into(),
-        SetSecurity(Security::default()).into(),
-    ];
-    assert_eq!(commands.map(|it| it.needs()), [Version(3); 2]);
 }

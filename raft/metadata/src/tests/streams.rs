@@ -345,7 +345,6 @@ fn at_version_1_the_time_before_delete_on_empty_was_switched_on_counts() {
         delete_on_empty_min_age_secs: Patch::Set(2),
         ..Default::default()
     };
-    assert_eq!(reconfigure(change).fields_need(), Version::FIRST);
     model.ok(reconfigure(change));
     assert_eq!(model.ok(delete_empty(2200)).outcome, Outcome::Updated);
 }

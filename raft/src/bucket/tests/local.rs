@@ -82,7 +82,7 @@ async fn metadata_without_a_log_act_as_a_group_of_one() {
     assert!(meta.leadership().borrow().leads);
     assert_eq!((meta.metrics().role, meta.members().len()), (Role::Leader, 1));
     assert_eq!(meta.finalize().await.unwrap(), VERSION_MAX);
-    meta.compare_state().await.unwrap();
+    meta.compare_snapshots().await.unwrap();
     meta.hand_over().await.unwrap();
     meta.turn().await;
     assert!(matches!(

@@ -13,7 +13,7 @@
 //! - What a token uses also counts against the IDs of all its issuers.
 //! - How much is stored is read off the metadata, which are a minute behind the stores.
 //! - Limits on the number of streams, basins and tokens go into the command that creates one, and the metadata group
-//!   decides. Below version 3 of the cluster, each node counts streams itself: see [`StreamTurn`].
+//!   decides.
 //! - A node without a vote and without a file takes the leader's, so that forgetting the setting undoes nothing.
 //! - Without a file there is nothing to this: no name has a meter.
 
@@ -23,7 +23,6 @@ mod named;
 mod refusals;
 pub mod rules;
 mod storage;
-mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -48,7 +47,6 @@ use self::named::{Name, Named};
 pub use self::refusals::LimitKey;
 use self::rules::{Kind, Limit, Rules};
 pub use self::storage::{StorageClaim, StorageRoom};
-pub use self::streams::StreamTurn;
 use crate::error::ServiceError;
 use crate::metrics::Counter;
 use crate::text_file;

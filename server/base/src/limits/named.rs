@@ -1,6 +1,5 @@
 //! The names that limits apply to, and what a node knows of those in use.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -105,8 +104,6 @@ pub(super) struct Named {
     pub sessions: AtomicU64,
     pub stored: Mutex<Option<ReadOff>>,
     pub claims: Mutex<Claims>,
-    /// See [`super::StreamTurn`].
-    pub streams: Arc<tokio::sync::Mutex<Option<ReadOff>>>,
     /// What the meter's limit says, for sessions to read without a lock.
     is_limited: AtomicBool,
     limits_reads: AtomicBool,
@@ -123,7 +120,6 @@ impl Named {
             sessions: AtomicU64::new(0),
             stored: Mutex::default(),
             claims: Mutex::default(),
-            streams: Arc::default(),
             is_limited: AtomicBool::new(false),
             limits_reads: AtomicBool::new(false),
         };

@@ -1,9 +1,8 @@
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
-use millrace_api::id::{BasinId, NodeId, StreamId};
+use millrace_api::id::NodeId;
 use millrace_api::name::FencingToken;
 use millrace_api::proto;
-use millrace_metadata::command::{CreateBasin, CreateMode, CreateStream};
 use millrace_raft::group::MetaOptions;
 
 use super::storage::lone_trim;
@@ -169,37 +168,6 @@ fn only_one_trim_is_exempt_from_the_storage_limit() {
     assert_eq!((of(&[&trim]), of(&[&fence, &trim])), (Some(7), Some(7)));
     assert_eq!((of(&[&fence]), of(&[&trim, &trim])), (None, None));
     assert_eq!(of(&[&trim, &proto::AppendRecord::default()]), None);
-}
-
-#[tokio::test]
-async fn streams_on_every_page_count_against_the_limit() {
-    let fixture = Fixture::with("").await;
-    tokio::time::resume();
-    let meta = &fixture.limits.0.as_ref().unwrap().meta;
-    let create = CreateBasin {
-        name: fixture.basin.clone(),
-        id: BasinId(1),
-        config: Default::default(),
-        class_name: None,
-        location: None,
-        mode: CreateMode::Ensure,
-        now_ms: 1,
-    };
-    meta.propose(create).await.unwrap();
-    for id in 1..=5 {
-        let create = CreateStream {
-            basin: fixture.basin.clone(),
-            name: StreamName::new(format!("s{id}")).unwrap(),
-            id: StreamId(id),
-            config: Default::default(),
-            class_name: None,
-            mode: CreateMode::Ensure,
-            now_ms: 1,
-        };
-        meta.propose(create).await.unwrap();
-    }
-    let mut turn = fixture.limits.stream_turn(&fixture.basin).await.unwrap().unwrap();
-    assert!(turn.check(6).await.is_ok() && turn.check(5).await.is_err());
 }
 
 #[tokio::test]

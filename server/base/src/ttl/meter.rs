@@ -232,7 +232,7 @@ impl Meter {
         for node in nodes {
             let (report, age) = node.heard?;
             is_served |= report.period.is_some();
-            // A starting node had no clients when it reported. Releases before version 5 report no period either.
+            // A starting node had no clients when it reported.
             let period = report.period.unwrap_or(Period {
                 since_ms: 0,
                 until_ms: now_ms.saturating_sub(age.as_millis() as u64),

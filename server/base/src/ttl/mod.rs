@@ -40,7 +40,7 @@ use tokio::time::Instant;
 pub use self::meter::{FailingStores, LivingNode, Meter, Periods, Report};
 pub use self::state::Availability;
 use self::state::{STALL_MAX, State};
-pub use self::task::{TtlTask, commit_renewals};
+pub use self::task::TtlTask;
 use crate::clock::CellClock;
 use crate::metrics::Registry;
 
@@ -64,8 +64,6 @@ struct Shared {
     clock: CellClock,
     state: Mutex<State>,
     awaited: mpsc::Sender<Awaited>,
-    /// Held while a batch is committed as single entries.
-    single_renewals: tokio::sync::Mutex<()>,
     /// Of a standalone node. In a cluster the leader has one.
     meter: Mutex<Meter>,
     started: Instant,
@@ -81,7 +79,6 @@ impl Ttls {
             clock,
             state,
             awaited,
-            single_renewals: tokio::sync::Mutex::default(),
             meter: Mutex::new(Meter::new(STALL_MAX)),
             started: Instant::now(),
         }));

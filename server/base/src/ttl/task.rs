@@ -6,16 +6,15 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{Incarnation, StreamId};
 use millrace_metadata::command::{BULK_STREAMS_MAX, RenewStream, RenewStreams, SetUptime};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::record::Uptimes;
-use millrace_metadata::refused::Refused;
 use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::group::{Meta, Role};
+use millrace_raft::group::Role;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -30,8 +29,6 @@ const TICK: Duration = Duration::from_millis(100);
 const RENEWALS_PER_TICK: usize = 4 * BULK_STREAMS_MAX;
 /// Batches in flight for waiting requests. They fit into one write of the Raft log.
 const AWAITED_BATCHES_MAX: usize = 64;
-/// Below version 5 each renewal is an entry. A node has at most this many in the queue, ahead of other commands.
-const SINGLE_RENEWALS_MAX: usize = 64;
 /// A crash of all nodes counts up to this much earlier uptime as an outage.
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -90,23 +87,6 @@ impl TtlTask {
         };
         tokio::join!(awaited, ticks, renewals, records, ttls.hold_unserved(in_cluster));
     }
-}
-
-/// Commits up to `BULK_STREAMS_MAX` renewals, at any cluster version.
-pub async fn commit_renewals(meta: &Meta, streams: Vec<RenewStream>) -> Result<(), MetaError> {
-    if meta.version()?.has(Feature::BatchedRenewals) {
-        return meta.propose(RenewStreams { streams }).await;
-    }
-    let commit = |renewal: RenewStream| async move {
-        match meta.propose(renewal).await {
-            Ok(_) | Err(MetaError::Refused(Refused::StreamGone)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    };
-    let renewals = stream::iter(streams).map(Ok::<_, MetaError>);
-    renewals
-        .try_for_each_concurrent(SINGLE_RENEWALS_MAX, commit)
-        .await
 }
 
 impl Ttls {
@@ -197,13 +177,8 @@ impl Ttls {
     }
 
     async fn commit(&self, renewals: &[RenewStream]) -> Result<(), MetaError> {
-        let is_batched = self.0.meta.version()?.has(Feature::BatchedRenewals);
-        let _turn = if is_batched {
-            None
-        } else {
-            Some(self.0.single_renewals.lock().await)
-        };
-        let committed = commit_renewals(&self.0.meta, renewals.to_vec()).await;
+        let streams = renewals.to_vec();
+        let committed = self.0.meta.propose(RenewStreams { streams }).await;
         committed.inspect_err(|_| self.0.state.lock().interrupt())
     }
 
@@ -233,7 +208,7 @@ impl Ttls {
                 ..Uptimes::default()
             };
         }
-        if is_responsible && recent != Uptimes::default() && version.has(Feature::RecordedUptime) {
+        if is_responsible && recent != Uptimes::default() {
             let uptime = recorded.unwrap_or_default().updated(&recent);
             meta.propose(SetUptime { uptime }).await?;
         }

@@ -130,15 +130,10 @@ impl Reports {
 
     fn gather(&self, minute: u32) {
         let mut waiting = self.waiting.lock();
-        // Where the version cannot be read, nothing else can be.
-        let version = self.meta.version();
-        if waiting.reports.len() >= WAITING_MAX || version.is_err() {
+        if waiting.reports.len() >= WAITING_MAX {
             return;
         }
         let counted: Vec<_> = self.usage.take().into_iter().collect();
-        if version.is_ok_and(|version| !version.has(Feature::Usage)) {
-            return;
-        }
         for counted in counted.chunks(BASINS_MAX) {
             self.add(&mut waiting, minute, counted.to_vec(), Vec::new());
         }
@@ -278,16 +273,6 @@ mod tests {
         rows.iter().map(|(_, row)| row.counts.get(counter.number())).sum()
     }
 
-    async fn finalize(reports: &Reports) {
-        reports
-            .meta
-            .propose(SetVersion {
-                version: Feature::Usage.since(),
-            })
-            .await
-            .unwrap();
-    }
-
     #[tokio::test]
     async fn a_clock_that_leaps_takes_no_history() {
         let dir = tempfile::tempdir().unwrap();
@@ -307,7 +292,6 @@ mod tests {
     async fn everything_is_reported_once_and_for_basins_that_are_there() {
         let dir = tempfile::tempdir().unwrap();
         let reports = reports(&dir).await;
-        finalize(&reports).await;
         let held = reports.usage.of_basin(&name());
         for round in 1..=4 {
             let mut appended = Appended::default();
@@ -344,7 +328,6 @@ mod tests {
     async fn counters_that_are_not_used_go_and_lose_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let reports = reports(&dir).await;
-        finalize(&reports).await;
         let held = reports.usage.of_basin(&name());
         reports.usage.basin_did(&name(), Counter::CheckTail);
         reports.finish().await;
@@ -366,18 +349,6 @@ mod tests {
         reports.finish().await;
         reports.finish().await;
         assert!(reports.usage.0.former.lock().is_empty() && reports.usage.0.basins.entries().is_empty());
-        reports.meta.shutdown().await;
-    }
-
-    #[tokio::test]
-    async fn nothing_is_kept_of_the_time_before_the_upgrade() {
-        let dir = tempfile::tempdir().unwrap();
-        let reports = reports(&dir).await;
-        reports.usage.basin_did(&name(), Counter::CheckTail);
-        reports.finish().await;
-        finalize(&reports).await;
-        reports.finish().await;
-        assert_eq!(kept(&reports, Counter::CheckTail), 0);
         reports.meta.shutdown().await;
     }
 

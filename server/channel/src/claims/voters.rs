@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -102,12 +101,10 @@ impl VoterClaims {
         keep_highest(&shared.covered, now);
     }
 
-    /// Below version 3 there are no workers, and voters may not know the question.
     fn is_needed(&self) -> bool {
         let meta = &self.shared.meta;
         let mut members = meta.members().into_iter();
-        let votes = members.any(|member| member.voter && member.node == meta.node());
-        !votes && meta.version().ok().is_none_or(|it| it.has(Feature::Workers))
+        !members.any(|member| member.voter && member.node == meta.node())
     }
 
     async fn majority_reaches(&self, index: u64) {

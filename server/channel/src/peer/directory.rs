@@ -92,10 +92,7 @@ impl Peers {
         request: pb::HeartbeatRequest,
         timeout: Duration,
     ) -> Result<pb::HeartbeatResponse, tonic::Status> {
-        let peer = match cluster_port(&self.shared.meta, node)? {
-            Some(peer) => peer,
-            None => self.dialer(node).peer()?,
-        };
+        let peer = cluster_port(&self.shared.meta, node)?;
         let mut client = client(self.shared.heartbeats.channel(&peer));
         match tokio::time::timeout(timeout, client.heartbeat(request)).await {
             Ok(answer) => Ok(answer?.into_inner()),

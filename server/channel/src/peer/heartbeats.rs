@@ -8,7 +8,6 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::any;
 use millrace_api::id::NodeId;
-use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 use millrace_raft::network::Peer;
 use millrace_server_base::rpc::incoming::Incoming;
@@ -42,19 +41,13 @@ async fn heartbeat(State(service): State<HeartbeatService>, request: Request) ->
     Ok(reply::message(&heartbeats.heartbeat(request).await))
 }
 
-/// The cluster port of a member; `None` while heartbeats go to the forward port.
-pub(super) fn cluster_port(meta: &Meta, node: NodeId) -> Result<Option<Peer>, Status> {
-    let version = meta
-        .version()
-        .map_err(|error| Status::internal(error.to_string()))?;
-    if !version.has(Feature::ClusterPortHeartbeats) {
-        return Ok(None);
-    }
+/// The cluster port of a member.
+pub(super) fn cluster_port(meta: &Meta, node: NodeId) -> Result<Peer, Status> {
     let member = meta.members().into_iter().find(|member| member.node == node);
     let member = member.ok_or_else(|| Status::not_found(format!("node {node} is not a member")))?;
-    Ok(Some(Peer {
+    Ok(Peer {
         node,
         address: member.address,
         directory: None,
-    }))
+    })
 }

@@ -1,4 +1,4 @@
-//! Moves streams between channels from cluster version 3 on. The new owner B numbers and writes records while the old
+//! Moves streams between channels. The new owner B numbers and writes records while the old
 //! owner A finishes, so writers wait about as long as for any chunk, and no record enters the metadata.
 //!
 //! ```text

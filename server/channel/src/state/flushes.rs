@@ -73,7 +73,7 @@ impl ChannelState {
 
     /// When the next flush has to begin; `None` while none may begin, or when there is nothing to flush.
     pub fn flush_deadline(&mut self, now: Instant) -> Option<Instant> {
-        if self.is_leaving || self.holds_flushes() {
+        if self.holds_flushes() {
             None
         } else {
             self.unflushed.deadline(&self.log, now)

@@ -45,7 +45,6 @@ use self::speculation::Undecided;
 use super::admission::Permit;
 use super::flush::{FlushStart, Unflushed};
 use super::gate::Backlog;
-use super::legacy::brought;
 use super::loads::Loads;
 use super::log::{ChunkLog, LogPosition};
 use super::message::{Append, Read, ReadReply, ReadView, Refusal};
@@ -73,16 +72,6 @@ pub enum Effect {
         stream: StreamId,
         streamlet: StreamletId,
     },
-}
-
-/// A stream that may go on elsewhere.
-pub struct Leaving {
-    /// As metadata know it.
-    pub start: StreamletStart,
-    /// What is in no segment of it, and what is known of its writers: see `brought`.
-    pub frames: Vec<u8>,
-    /// Reads that wait for its next record.
-    pub waiting: Vec<Read>,
 }
 
 /// Frames that are dropped from memory in one step. A flush can leave hundreds of thousands that nobody needs: dropped
@@ -131,8 +120,6 @@ pub struct ChannelState {
     appended: Appended,
     /// Changes that watches have yet to learn of.
     acknowledged: Vec<StreamId>,
-    /// Nobody knows yet whether a stream has left. A flush would name it, though it may be elsewhere.
-    is_leaving: bool,
     undecided: FxHashMap<StreamId, Undecided>,
 }
 
@@ -165,7 +152,6 @@ impl ChannelState {
             effects: Vec::new(),
             appended: Appended::default(),
             acknowledged: Vec::new(),
-            is_leaving: false,
             undecided: FxHashMap::default(),
         }
     }
@@ -196,16 +182,11 @@ impl ChannelState {
         let slot = self.pipeline.open_slot();
         let (buffer, assigned) = (&mut self.buffer, streamlet.assigned().seq_num);
         // An earlier owner of this channel may have written them.
-        let is_missing = |frame: &&Frame| frame.header.first_seq >= assigned || planted(Bug::BroughtTwice);
+        let is_missing = |frame: &&Frame| frame.header.first_seq >= assigned;
         let missing = records.iter().filter(is_missing);
         let notes = missing.map(|frame| {
             let frame = buffer.encode_again(frame, streamlet.id);
-            let last_timestamp = if planted(Bug::BroughtUntimed) {
-                0
-            } else {
-                frame.header.last_timestamp
-            };
-            let end = StreamPosition::new(frame.header.end_seq(), last_timestamp);
+            let end = StreamPosition::new(frame.header.end_seq(), frame.header.last_timestamp);
             streamlet.brought(end, slot);
             Note {
                 stream,
@@ -214,21 +195,13 @@ impl ChannelState {
                 is_new: false,
             }
         });
-        let notes = notes.filter(|_| !planted(Bug::BroughtUnwritten));
         self.pipeline.push(notes, self.limits.chunk_bytes, now);
-    }
-
-    /// Until when whoever begins to read the stream still gets records that it has trimmed. Only this owner knows of them.
-    pub fn spares_until(&self, stream: StreamId, now: Instant) -> Option<Instant> {
-        self.streamlet(stream)?.spares_until(now, self.limits.trims)
     }
 
     /// Whether nothing can be answered for the stream yet, because of what it has brought or because its move is undecided.
     pub fn is_arriving(&self, stream: StreamId) -> bool {
-        self.streamlet(stream).is_some_and(|it| {
-            (it.is_arriving() && !planted(Bug::AnsweredOnArrival))
-                || (it.is_undecided && !planted(Bug::AnsweredUndecided))
-        })
+        self.streamlet(stream)
+            .is_some_and(|it| it.is_arriving() || (it.is_undecided && !planted(Bug::AnsweredUndecided)))
     }
 
     pub fn take_effects(&mut self) -> Drain<'_, Effect> {
@@ -695,48 +668,16 @@ impl ChannelState {
         self.remove(stream).map(|streamlet| streamlet.standing())
     }
 
-    /// Whether the stream can go on elsewhere with all that has a number here.
-    pub fn may_leave(&self, stream: StreamId) -> bool {
-        self.streamlet(stream).is_some_and(|it| {
-            let settled = !it.is_being_flushed() && !it.is_arriving();
-            settled && brought::fits(it, self.pipeline.outlines(it.id))
-        })
-    }
-
-    /// The stream may go on elsewhere: returns what the next owner needs, and the reads that wait for its next record. The
-    /// caller asks nothing of it until it [stays](Self::stays) or [has left](Self::has_left). No flush begins meanwhile.
-    pub fn leaves(&mut self, stream: StreamId) -> Option<Leaving> {
-        let streamlet = self.streams.get_mut(&stream)?;
-        let in_flight = self.pipeline.export(streamlet.id);
-        let frames = brought::pack(stream, streamlet, in_flight.iter());
-        self.is_leaving = true;
-        Some(Leaving {
-            start: streamlet.leaving(),
-            frames,
-            waiting: std::mem::take(&mut streamlet.waiting),
-        })
-    }
-
     /// The stream that was to leave goes on here.
     pub fn stays(&mut self, stream: StreamId, now: Instant) {
         if let Some(streamlet) = self.streams.get_mut(&stream) {
             streamlet.touched_at = now;
         }
-        self.is_leaving = false;
     }
 
-    /// The stream goes on elsewhere, with all its records. Those that are on their way here count as appended, but they are
-    /// acknowledged when their chunk is durable: it may be a later owner of this channel that has moved the stream, without them.
+    /// The stream goes on elsewhere. All its records here are in segments.
     pub fn has_left(&mut self, stream: StreamId) {
-        self.is_leaving = false;
-        let Some(streamlet) = self.remove(stream) else {
-            return;
-        };
-        let frames = self.pipeline.outlines(streamlet.id);
-        for frame in frames.filter(|frame| frame.is_new) {
-            let (basin, class) = (streamlet.basin, streamlet.storage_class());
-            self.appended.note(basin, class, frame.header.metered_bytes);
-        }
+        self.remove(stream);
     }
 
     fn remove(&mut self, stream: StreamId) -> Option<Box<Streamlet>> {

@@ -9,7 +9,6 @@ use millrace_raft::identity::PeerAddress;
 use millrace_raft::network::Peer;
 use millrace_server_channel::peer::pb::{self, announce_response::Answer, peer_client::PeerClient};
 use tokio::time::timeout;
-use tonic::Code;
 
 /// The leader's interval is followed down to this.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -86,9 +85,6 @@ impl Announcer {
                 .into_inner()
                 .answer
                 .ok_or_else(|| "unknown answer".to_owned()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                Err("its release does not support caches; upgrade the cluster first".to_owned())
-            }
             Ok(Err(status)) => Err(status.message().to_owned()),
             Err(_) => Err("timed out".to_owned()),
         }

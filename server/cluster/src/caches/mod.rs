@@ -26,7 +26,6 @@ use axum::routing::any;
 use bytes::Bytes;
 use millrace_api::id::NodeId;
 use millrace_metadata::query::FRONTENDS_FROM;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_raft::identity::{Caller, Member};
@@ -97,10 +96,8 @@ impl Caches {
         term: u64,
     ) -> Result<(Vec<pb::CacheAddress>, bool), MetaError> {
         Ok(match meta.state().node(node)? {
-            Some(record) if meta.version()?.has(Feature::CacheNodes) => {
-                self.table.lock().of_zone(&record.zone, term, Instant::now())
-            }
-            _ => (Vec::new(), false),
+            Some(record) => self.table.lock().of_zone(&record.zone, term, Instant::now()),
+            None => (Vec::new(), false),
         })
     }
 
@@ -125,14 +122,6 @@ impl Caches {
             return Ok(Answer::Elsewhere(pb::Elsewhere {
                 leader: leader.map(address),
             }));
-        }
-        let version = meta.version()?;
-        if !version.has(Feature::CacheNodes) {
-            let since = Feature::CacheNodes.since();
-            return Ok(Answer::Refused(format!(
-                "caches require cluster version {since}, but the cluster is at version {version}; run `millrace \
-                 cluster upgrade` for the next steps"
-            )));
         }
         let members = meta.members();
         if cache.0 < FRONTENDS_FROM || members.iter().any(|member| member.node == cache) {

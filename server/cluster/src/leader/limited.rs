@@ -2,20 +2,10 @@
 
 use std::collections::HashMap;
 
-use millrace_metadata::version::Feature;
-use millrace_raft::group::Meta;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
 use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use millrace_server_channel::peer::pb;
-
-/// Of this node's limits, for its heartbeat, if the version of the cluster allows for it.
-pub fn digest(limits: &Limits, meta: &Meta) -> Option<u64> {
-    let may_send = meta
-        .version()
-        .is_ok_and(|version| version.has(Feature::LimitDigests));
-    may_send.then(|| limits.digest())
-}
 
 /// As a message.
 pub fn told(demands: impl IntoIterator<Item = (u64, Demand)>) -> Vec<pb::Demand> {

@@ -71,8 +71,6 @@ pub struct Control {
 struct Shared {
     meta: Meta,
     timing: LeaseTiming,
-    /// This node's `channels` setting. Below version 3 it holds for every node.
-    channels_per_node: u32,
     balance: BalanceConfig,
     /// What a leader last told this node.
     workers_wanted: Mutex<Option<u32>>,
@@ -174,7 +172,6 @@ impl Control {
     pub fn new(
         meta: Meta,
         timing: LeaseTiming,
-        channels_per_node: u32,
         balance: BalanceConfig,
         caches: Caches,
         limits: Limits,
@@ -184,7 +181,6 @@ impl Control {
             shared: Arc::new(Shared {
                 meta,
                 timing,
-                channels_per_node,
                 balance,
                 workers_wanted: Mutex::new(None),
                 sidelined: Mutex::new(None),

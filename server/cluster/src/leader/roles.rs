@@ -6,7 +6,6 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
 use millrace_metadata::command::{ForgetFrontend, ForgetWorker};
 use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use tokio::time::Instant;
 
@@ -19,15 +18,9 @@ const LEASES_UNTIL_GONE_MAX: u32 = 100;
 impl Control {
     /// The number of channels of each class that the live nodes want together, whatever the load. At least 1.
     pub fn channels_floor(&self, nodes: &[NodeRecord]) -> usize {
-        let version = self.shared.meta.version();
-        // From version 3 on, a node declares its number right after it has registered.
-        let undeclared = if version.is_ok_and(|version| version.has(Feature::Duties)) {
-            0
-        } else {
-            self.shared.channels_per_node.max(1)
-        };
+        // A node declares its number right after it has registered.
         let owners = nodes.iter().filter(|node| !node.expired && !node.frontend);
-        let wanted = owners.map(|node| node.duties.map_or(undeclared, |duties| duties.channels) as usize);
+        let wanted = owners.map(|node| node.duties.map_or(0, |duties| duties.channels) as usize);
         wanted.sum::<usize>().max(1)
     }
 

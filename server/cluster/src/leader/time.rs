@@ -6,11 +6,11 @@
 use futures::future::try_join_all;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
-use millrace_metadata::command::BULK_STREAMS_MAX;
+use millrace_metadata::command::{BULK_STREAMS_MAX, RenewStreams};
 use millrace_metadata::query::{ChannelRecord, NodeRecord};
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::MedianClock;
-use millrace_server_base::ttl::{LivingNode, Periods, commit_renewals};
+use millrace_server_base::ttl::{LivingNode, Periods};
 use millrace_server_channel::peer::pb;
 use tokio::time::{Instant, timeout};
 
@@ -84,7 +84,11 @@ impl Control {
         };
         let commits: Vec<_> = renewals
             .chunks(BULK_STREAMS_MAX)
-            .map(|batch| commit_renewals(&self.shared.meta, batch.to_vec()))
+            .map(|batch| {
+                self.shared.meta.propose(RenewStreams {
+                    streams: batch.to_vec(),
+                })
+            })
             .collect();
         let committed = timeout(self.heartbeat_interval() / 2, try_join_all(commits)).await;
         matches!(committed, Ok(Ok(_)))

@@ -32,7 +32,6 @@ use millrace_server_channel::gate::Gate;
 use millrace_server_channel::gc::Garbage;
 use millrace_server_channel::handle::ChannelHandle;
 use millrace_server_channel::lease::Lease;
-use millrace_server_channel::legacy::moving::Moving;
 use millrace_server_channel::loads::Loads;
 use millrace_server_channel::peer::channels::{Channels, Owned};
 use millrace_server_channel::recovery::{self, Owner, RecoveryError, TakenOver};
@@ -409,7 +408,6 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         state: taken.state,
         writer: taken.writer,
         written: taken.written,
-        moving: Moving::default(),
         departures: Departures::new(channel, epoch),
         router: parts.channels.router(),
         requests,

@@ -6,7 +6,6 @@ use millrace_api::config::RetentionPolicy;
 use millrace_api::id::StreamId;
 use millrace_metadata::command::{DeleteDueStreams, DeleteEmptyStream, ExpireRecords, ExpireSegments};
 use millrace_metadata::query::{ChainLink, StreamRecord};
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::Cause;
 
@@ -20,7 +19,6 @@ impl Retention {
         streams: &[StreamRecord],
         drops: &Drops<'_>,
     ) -> Result<(), MetaError> {
-        let may_batch = self.meta.version()?.has(Feature::BatchedEndings);
         let (mut due, mut together, mut alone) = (DeleteDueStreams::default(), Vec::new(), Vec::new());
         for stream in streams {
             if let Some(command) = self.ttls.expiry(stream)? {
@@ -29,7 +27,7 @@ impl Retention {
                 // Dropping the last record starts the delete-on-empty timer at the earlier clock.
                 drops.round.postpone(1);
             } else if let Some((command, size)) = self.old_records(stream, drops)? {
-                if may_batch && size == Size::Small {
+                if size == Size::Small {
                     together.push((command, stream));
                 } else {
                     alone.push(self.expire_alone(command, size, drops));

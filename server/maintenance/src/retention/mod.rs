@@ -23,7 +23,6 @@ use async_trait::async_trait;
 use millrace_api::id::{NodeId, StreamId};
 use millrace_metadata::command::BULK_STREAMS_MAX;
 use millrace_metadata::query::{Due, StreamRecord, TrimmedSegment};
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::clock::CellClock;
@@ -98,7 +97,7 @@ impl Retention {
         }
         let crew = Crew::read(&self.meta.state())?;
         let retained = crew.shares_with_stand_ins(Task::Retention, self.node, self.clock.later_ms());
-        let shortened = crew.shares(Task::Shortening, self.node);
+        let shortened = Vec::from_iter(crew.share(Task::Shortening, self.node));
         let mut read = 0;
         if self.meta.state().is_indexed()? {
             read += self.find_mostly_trimmed(&shortened).await?;
@@ -186,9 +185,6 @@ impl Retention {
         let Some(now_ms) = self.clock.time_for_deadline(0) else {
             return Ok(());
         };
-        if !self.meta.version()?.has(Feature::TokenCleanup) {
-            return Ok(());
-        }
         for _ in 0..TOKEN_STEPS {
             if !self.meta.state().has_expired_access_tokens(now_ms)? {
                 break;

@@ -10,7 +10,7 @@ use millrace_metadata::command::{
 };
 use millrace_metadata::query::{AccessTokenRecord, DurableSettings};
 use millrace_metadata::record::Period;
-use millrace_metadata::version::Version;
+use millrace_metadata::version::{Feature, Version};
 use millrace_server_base::clock::MedianClock;
 use millrace_server_base::deletions::Cause;
 use millrace_server_base::env::{Ambient, Env};
@@ -43,13 +43,7 @@ struct Unaudited(Meta);
 #[async_trait::async_trait]
 impl StreamDeleter for Unaudited {
     async fn delete_due(&self, _: &[StreamRecord], command: DeleteDueStreams) -> Result<(), MetaError> {
-        if self.0.version()?.has(Feature::BatchedEndings) {
-            return self.0.propose(command).await.map(drop);
-        }
-        for one in command.empty {
-            self.0.propose(one).await?;
-        }
-        Ok(())
+        self.0.propose(command).await.map(drop)
     }
 }
 
@@ -133,11 +127,7 @@ async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
         let before = fixture.cell.meta.applied_index();
         retention.pass(&Round::default()).await.unwrap();
         let entries = fixture.cell.meta.applied_index() - before;
-        assert_eq!(
-            entries,
-            if is_indexed { 6 } else { 10 },
-            "one for each page and kind, or for each stream"
-        );
+        assert_eq!(entries, 6, "one for each page and kind");
         assert!(old.iter().all(|stream| record(&fixture, *stream).trim == 1));
         assert!(
             empty
@@ -364,11 +354,9 @@ async fn a_mostly_trimmed_stream_is_passed_to_the_compaction() {
 }
 
 #[tokio::test]
-async fn expired_tokens_are_removed_from_version_3() {
+async fn expired_tokens_are_removed() {
     let fixture = Fixture::new().await;
     let meta = &fixture.cell.meta;
-    let version = Version(2);
-    meta.propose(SetVersion { version }).await.unwrap();
     for (secret, year) in [(1u8, 1971), (2, 2200)] {
         let token = AccessTokenRecord {
             id: AccessTokenId::new(format!("until-{year}")).unwrap(),
@@ -388,9 +376,6 @@ async fn expired_tokens_are_removed_from_version_3() {
     }
     let is_stored = |secret: u8| meta.state().access_token_like(&[secret; 32]).unwrap().is_some();
     let retention = retention(&fixture);
-    retention.pass(&Round::default()).await.unwrap();
-    assert_eq!([1, 2].map(is_stored), [true, true]);
-    fixture.finalize().await;
     retention.pass(&Round::default()).await.unwrap();
     assert_eq!([1, 2].map(is_stored), [false, true]);
     assert_eq!(retention.deletions.get(Cause::TokenExpiry), 1);

@@ -499,7 +499,7 @@ pub struct Settings {
     /// Nodes can be rolled back to the previous release until then, but not afterwards. With `never`, run
     /// `millrace cluster upgrade finalize`. A cluster uses the leader's value; a standalone node uses its
     /// own. A deployment without basins or other locations starts at the newest version immediately, unless the value is
-    /// `never`.
+    /// `never`. Whatever the value, a starting node raises a cluster version below 5 to 5.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_FINALIZE_AFTER", help_heading = "Cluster",
           hide_short_help = true)]
     pub finalize_after: Option<FinalizeAfter>,

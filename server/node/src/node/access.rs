@@ -4,11 +4,9 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use millrace_metadata::command::RaiseSecurity;
 use millrace_metadata::record::Security;
-use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
@@ -16,16 +14,11 @@ use millrace_server_protocols::listener::Server;
 use millrace_server_service::auth::root::{self, RootTokenError};
 use millrace_server_service::auth::{Auth, Tokens};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
 
-use super::{NodeContext, upkeep};
+use super::NodeContext;
 use crate::config::{AuthConfig, MetadataMode, NodeConfig, RootToken};
 use crate::data_dir::{DataDir, metadata_in};
 use crate::security::{self, Follower, Policy, SecurityError};
-
-/// The nodes of a fresh cell take a moment to agree on their version.
-const VERSION_PATIENCE: Duration = Duration::from_secs(20);
-const VERSION_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
@@ -33,14 +26,6 @@ pub enum AccessError {
     RootToken(#[from] RootTokenError),
     #[error(transparent)]
     Security(#[from] SecurityError),
-    #[error(
-        "auth = tokens requires cluster version {since}, but the cluster is at version {0}: nodes \
-         of the previous release do not check tokens. Start with auth = none until the upgrade is \
-         finalized (run `millrace cluster upgrade finalize`; on a standalone node, start once with \
-         finalize-after = 1s)",
-        since = Feature::AccessTokens.since()
-    )]
-    Version(Version),
     #[error(
         "auth must be set to create a cluster on {0}, which other hosts may reach: use `--auth tokens` to require \
          access tokens, or `--auth none` to give full access to everyone who reaches it"
@@ -133,7 +118,6 @@ pub async fn begin(
             }
         }
         AuthConfig::Tokens { root_token, .. } => {
-            settle_version(config, context).await?;
             let is_durable = config.metadata == MetadataMode::Disk;
             match (root_token, data_dir) {
                 (RootToken::Given(secret), _) => root::take_secret(meta, secret, "root-token").await?,
@@ -228,33 +212,5 @@ pub async fn listen_for_owner(
             tracing::warn!(path = %path.display(), %error, "failed to open the local socket; operator commands cannot use this data directory");
             None
         }
-    }
-}
-
-/// Waits until the cluster is at a version with tokens, if it is about to.
-async fn settle_version(config: &NodeConfig, basis: &NodeContext) -> Result<(), AccessError> {
-    let deadline = Instant::now() + VERSION_PATIENCE;
-    loop {
-        if basis.meta.version()?.has(Feature::AccessTokens) {
-            return Ok(());
-        }
-        // It may have been raised a moment ago.
-        retry(|| basis.meta.linearize()).await?;
-        let version = basis.meta.version()?;
-        if version.has(Feature::AccessTokens) {
-            return Ok(());
-        }
-        let is_fresh = basis
-            .meta
-            .state()
-            .list_basins("", "", 1)
-            .map_err(MetaError::from)?
-            .items
-            .is_empty();
-        if !is_fresh || config.finalize_after.0.is_none() || Instant::now() > deadline {
-            return Err(AccessError::Version(version));
-        }
-        upkeep::finalizing(basis).begin().await;
-        sleep(VERSION_PAUSE).await;
     }
 }

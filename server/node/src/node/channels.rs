@@ -187,7 +187,6 @@ impl Components<'_> {
         let control = Control::new(
             cluster.meta.clone(),
             settings.lease,
-            self.context.config.channels,
             settings.balance,
             cluster.caches.clone(),
             self.frontend.limits().clone(),

@@ -34,6 +34,7 @@ use crate::config::{NodeConfig, Role};
 
 /// What a node has once its metadata is open.
 pub(crate) struct NodeContext {
+    pub(super) old_member: super::OldMember,
     pub config: NodeConfig,
     pub shared_settings: SharedSettings,
     pub node: NodeId,

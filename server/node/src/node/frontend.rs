@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
 use millrace_server_base::env::Env;
@@ -126,27 +125,14 @@ pub async fn wait_for_cluster(
         context.channels.clone(),
         context.lifecycle.clone(),
     ));
-    let ready = must_have_a_place(&context.meta, context.role);
+    let ready = store_registered(&context.meta);
     waiting::logged("waiting for a node to open the store", Vec::new, ready).await
 }
 
-/// Waits until a node has registered the store, then checks that the cluster supports the role. A node that starts
-/// together with a new cluster can join before its nodes have done either.
-async fn must_have_a_place(meta: &Meta, role: Role) -> Result<(), NodeError> {
+/// A node that starts together with a new cluster can join before a voter has registered the store.
+async fn store_registered(meta: &Meta) -> Result<(), NodeError> {
     while meta.state().zones().map_err(MetaError::from)?.is_empty() {
         sleep(PAUSE).await;
-    }
-    let version = meta.version()?;
-    let since = if role == Role::Worker {
-        Feature::Workers.since()
-    } else {
-        Feature::Frontends.since()
-    };
-    if version < since {
-        return Err(NodeError::Frontend(format!(
-            "{role}s require cluster version {since}, but the cluster is at version {version}; run `millrace \
-             cluster upgrade` for the next steps"
-        )));
     }
     Ok(())
 }
@@ -190,9 +176,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let options = MetaOptions::new(dir.path().join("meta"), NodeId::ALONE);
         let meta = Meta::open(options).await.unwrap();
-        let mut waiting = pin!(must_have_a_place(&meta, Role::Frontend));
+        let mut waiting = pin!(store_registered(&meta));
         assert!(timeout(PAUSE, &mut waiting).await.is_err());
-        meta.finalize().await.unwrap();
         standard::none(&meta).await.unwrap();
         waiting.await.unwrap();
         meta.shutdown().await;

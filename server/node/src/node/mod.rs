@@ -21,6 +21,7 @@ mod space;
 mod storage;
 mod stores;
 mod upkeep;
+mod version;
 mod waiting;
 mod warnings;
 
@@ -73,6 +74,7 @@ use self::membership::Membership;
 use self::port::Port;
 use self::storage::Storage;
 use self::upkeep::MeteredTasks;
+use self::version::OldMember;
 pub use self::warnings::warnings;
 use crate::config::{ConfigError, MetadataMode, NodeConfig, Role};
 use crate::data_dir::{DataDir, DataDirError, socket_in};
@@ -135,6 +137,8 @@ pub enum NodeError {
     Limits(String),
     #[error("{0}")]
     Frontend(String),
+    #[error("{0}")]
+    OldMember(String),
     #[error("--express-replace: {0}")]
     Replace(#[from] ReplaceError),
     #[error(
@@ -175,6 +179,7 @@ pub struct Node {
     socket: Option<Server>,
     ownership: JoinHandle<Result<(), ExitReason>>,
     queues_ended: CancellationToken,
+    old_member: OldMember,
     stop: Stops,
     tasks: JoinSet<()>,
     /// `None` without a collector.
@@ -316,7 +321,9 @@ impl Node {
             config.locations.clone(),
             config.memory.clients,
         );
+        let old_member = version::old_member(meta.clone());
         let context = NodeContext {
+            old_member: old_member.clone(),
             clusters: Arc::new(clusters),
             runner: TaskRunner::new(env.clone(), stop.tasks.child_token()),
             shared_settings: shared_settings::new(&config, init_text.as_deref(), meta.clone()),
@@ -339,6 +346,7 @@ impl Node {
         let mut started = tokio::select! {
             biased;
             started = Self::start_on(data_dir, context, membership, monitor, port.http, declaration, &mut unused_run) => started,
+            why = old_member => Err(NodeError::OldMember(why)),
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
             () = lifecycle.left_cluster(), if role.is_transient() => Err(NodeError::Frontend(frontend::removed(role))),
@@ -389,6 +397,7 @@ impl Node {
         frontend::wait_for_cluster(&context, &membership, &mut tasks).await?;
         tasks.spawn(space::monitor(monitor, context.channels.clone(), meta.clone()));
         upkeep::finalizing(&context).begin().await;
+        version::raise_to_minimum(meta).await?;
         let audit_run = audit::begin_run(&context).await?;
         let root_before = audit::root_secret(meta)?;
         let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
@@ -403,7 +412,7 @@ impl Node {
         );
 
         // Stores and caches.
-        let stores = stores::open(&context, &membership, data_dir.as_ref(), &mut tasks).await?;
+        let stores = stores::open(&context, &membership, data_dir.as_ref()).await?;
         let (storage, collector) = Storage::new(&stores, membership.cache_peers(&stop.serving)?, &context);
         stores::check(&context, &stores, &storage.claims).await?;
 
@@ -477,6 +486,7 @@ impl Node {
             lifecycle: context.lifecycle,
             traffic: context.traffic,
             stop: context.stop,
+            old_member: context.old_member,
             usage,
             audit_run,
             http,
@@ -548,6 +558,7 @@ impl Node {
         let failure = tokio::select! {
             () = stop => None,
             ended = &mut self.ownership => Some(channel_failure(ended)),
+            why = self.old_member.clone() => Some(why),
             lost = self.claims.lost() => Some(lost.to_string()),
             why = self.meta.failed() => Some(format!("the metadata group failed: {why}")),
             () = self.lifecycle.left_cluster(), if role.is_transient() => Some(frontend::removed(role)),

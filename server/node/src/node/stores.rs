@@ -24,13 +24,11 @@ pub(super) async fn open(
     context: &NodeContext,
     membership: &Membership,
     data_dir: Option<&DataDir>,
-    tasks: &mut JoinSet<()>,
 ) -> Result<Stores, NodeError> {
     let (config, meta, space) = (&context.config, &context.meta, &context.space);
-    let log = millrace_server_stores::logs::settings(&config.flush, &config.trims, meta);
-    tasks.spawn(millrace_server_stores::logs::follow_version(
-        log.clone(),
-        meta.clone(),
+    let log = LogSettings::erasing_within(millrace_server_stores::logs::erase_within(
+        &config.flush,
+        &config.trims,
     ));
     let causes = || Vec::from_iter(space.shortage());
     let standard = open_standard(context, membership, &log);

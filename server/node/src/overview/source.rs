@@ -119,11 +119,7 @@ async fn traffic_of(client: &Client, node: &pb::Node) -> (u64, Result<pb::TopRes
 
 fn or_noted<T: Default>(answer: Result<T, CallError>, what: &str, failures: &mut Vec<String>) -> T {
     answer.unwrap_or_else(|error| {
-        let why = match error.kind {
-            Failure::Unsupported => "the node runs an earlier release",
-            _ => &error.message,
-        };
-        failures.push(format!("{what} is missing: {why}"));
+        failures.push(format!("{what} is missing: {}", error.message));
         T::default()
     })
 }

@@ -12,7 +12,6 @@
 //!   misconfigured voter that never serves locks the clients of all nodes out.
 //! - A node's replica is current when it starts, because it has waited for a quorum. Later, heartbeats also say whether
 //!   tokens are required, in case the replica falls behind. A node that reaches no leader keeps what it enforces.
-//! - Nothing is recorded below version 3 of the cluster: see `peers`.
 //!
 //! A standalone node goes by its own settings.
 
@@ -22,7 +21,6 @@ mod peers;
 use millrace_api::bug::{Bug, planted};
 use millrace_metadata::command::RaiseSecurity;
 use millrace_metadata::record::Security;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 
@@ -35,12 +33,6 @@ use crate::config::{AuthConfig, ClusterConfig, NodeConfig};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
-    #[error(
-        "this node has auth = none, but the cluster has had a root token, and its voters run a release that \
-         does not report whether they require tokens. Set auth = tokens on this node; if the cluster no \
-         longer requires tokens, upgrade a voter first"
-    )]
-    Unknown,
     #[error("failed to ask the voters for their security settings: {0}")]
     Ask(String),
     #[error("metadata: {0}")]
@@ -125,7 +117,7 @@ impl Policy {
     /// Adds `wanted` to the cluster's settings, if they lack some of it and this node may.
     async fn raise(&self, wanted: &Security) -> Result<(), MetaError> {
         let before = self.recorded()?.unwrap_or_default();
-        if before.covers(wanted) || !self.meta.version()?.has(Feature::RecordedSecurity) || !self.is_voter() {
+        if before.covers(wanted) || !self.is_voter() {
             return Ok(());
         }
         self.meta.propose(RaiseSecurity(wanted.clone())).await?;
@@ -148,9 +140,7 @@ impl Policy {
             Some(recorded) => recorded,
             None if !self.own.covers(&self.of_voters) => self.of_voters.clone(),
             // The voters would have recorded anything else.
-            None if self.meta.version()?.has(Feature::RecordedSecurity) && !self.is_voter() => {
-                Security::default()
-            }
+            None if !self.is_voter() => Security::default(),
             None => return Ok(None),
         };
         Ok((cluster != self.own).then(|| {

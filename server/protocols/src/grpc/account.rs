@@ -175,7 +175,6 @@ impl AccountService for Account {
         request: Request<GetAccountUsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
         let (access, request) = unpack(request)?;
-        access.keeps_usage()?;
         let metrics = access.account_usage(usage::account_set(request.set())?, usage::asked(request.period)?);
         Ok(Response::new(usage::response(metrics.await?)))
     }
@@ -185,7 +184,6 @@ impl AccountService for Account {
         request: Request<GetBasinUsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
         let (access, request) = unpack(request)?;
-        access.keeps_usage()?;
         let (basin, set) = (names::basin(&request.basin)?, usage::basin_set(request.set())?);
         let metrics = access.basin_usage(&basin, set, usage::asked(request.period)?);
         Ok(Response::new(usage::response(metrics.await?)))
@@ -196,7 +194,6 @@ impl AccountService for Account {
         request: Request<GetStreamUsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
         let (access, request) = unpack(request)?;
-        access.keeps_usage()?;
         let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
         let metrics = access.stream_usage(&basin, &stream, usage::asked(request.period)?);
         Ok(Response::new(usage::response(metrics.await?)))

@@ -67,7 +67,11 @@ pub(super) async fn peer(State(app): State<App>, parts: Parts, body: Body) -> Re
             .await?
             .bytes,
     );
-    let call = call.map_err(|error| Failure::bad_json(error.to_string()))?;
+    let call = call.map_err(|error| {
+        Failure::bad_json(format!(
+            "{error}; all locations must run d33562c or a later release"
+        ))
+    })?;
     Ok(reply::bytes(
         StatusCode::OK,
         media::JSON,

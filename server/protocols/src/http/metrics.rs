@@ -50,7 +50,7 @@ enum OfStream {
 }
 
 pub(super) async fn account(call: Call, uri: Uri) -> Result<Response, Failure> {
-    let (set, asked) = query(&call, &uri)?;
+    let (set, asked) = query(&uri)?;
     let set = match set {
         OfAccount::ActiveBasins => AccountSet::ActiveBasins,
         OfAccount::AccountOps => AccountSet::AccountOps,
@@ -60,7 +60,7 @@ pub(super) async fn account(call: Call, uri: Uri) -> Result<Response, Failure> {
 }
 
 pub(super) async fn basin(call: Call, BasinPath(basin): BasinPath, uri: Uri) -> Result<Response, Failure> {
-    let (set, asked) = query(&call, &uri)?;
+    let (set, asked) = query(&uri)?;
     let set = match set {
         OfBasin::Storage => BasinSet::Storage,
         OfBasin::AppendOps => BasinSet::AppendOps,
@@ -79,14 +79,13 @@ pub(super) async fn stream(
 ) -> Result<Response, Failure> {
     let bad_path = |error: InvalidName| Failure::bad_path(error.to_string());
     let Path((basin, stream)) = path.map_err(|rejection| Failure::bad_path(rejection.body_text()))?;
-    let (OfStream::Storage, asked) = query(&call, &uri)?;
+    let (OfStream::Storage, asked) = query(&uri)?;
     let basin = BasinName::new(basin).map_err(bad_path)?;
     let stream = StreamName::new(stream).map_err(bad_path)?;
     answer(&call, call.access.stream_usage(&basin, &stream, asked).await?)
 }
 
-fn query<S: DeserializeOwned>(call: &Call, uri: &Uri) -> Result<(S, Asked), Failure> {
-    call.access.keeps_usage()?;
+fn query<S: DeserializeOwned>(uri: &Uri) -> Result<(S, Asked), Failure> {
     let query = Query::<MetricsQuery<S>>::try_from_uri(uri);
     let Query(query) = query.map_err(|rejection| Failure::bad_query(rejection.body_text()))?;
     let asked = Asked {

@@ -125,8 +125,7 @@ async fn events(
     let mut events = sse::Events::new(format, seen.filter(|_| !is_reset));
     events.is_reset = is_reset;
     events.start = (!session.is_resumable()).then(|| session.position());
-    events.stream_tag =
-        (sse::is_event_source(parts) && session.may_tag_event_ids()).then(|| session.tags().own);
+    events.stream_tag = sse::is_event_source(parts).then(|| session.tags().own);
     // Boxed, because a future has room for its arguments twice.
     let (access, first) = (Box::new(call.access.for_session()), first.map(Box::new));
     let body = written_by(|output| sse::run(access, session, first, events, output));

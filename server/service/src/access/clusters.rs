@@ -7,7 +7,7 @@ use http::HeaderMap;
 use http::request::Parts;
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
-use millrace_api::name::{AccessTokenId, BasinName};
+use millrace_api::name::BasinName;
 use millrace_metadata::command::CreateMode;
 use millrace_server_base::error::ServiceError;
 use serde::Serialize;
@@ -64,7 +64,7 @@ impl Entrance {
                 authority,
             } => {
                 let reserved = async {
-                    let access = self.on_behalf_of(authority, None, None, request).await?;
+                    let access = self.on_behalf_of(authority, None, request).await?;
                     // Not `Access::may`: the name of this cluster's audit basin is simply taken.
                     access
                         .ctx
@@ -76,12 +76,11 @@ impl Entrance {
             }
             PeerCall::Create {
                 create: Encoded(create),
-                by,
                 address,
                 authority,
             } => {
                 let created = async {
-                    let access = self.on_behalf_of(authority, by, address, request).await?;
+                    let access = self.on_behalf_of(authority, address, request).await?;
                     access.may(Operation::CreateBasin, Some(&create.name), None, None)?;
                     if create.mode == CreateMode::Ensure {
                         access.may(Operation::ReconfigureBasin, Some(&create.name), None, None)?;
@@ -98,7 +97,7 @@ impl Entrance {
                 authority,
             } => {
                 let usage = async {
-                    let access = self.on_behalf_of(authority, None, None, request).await?;
+                    let access = self.on_behalf_of(authority, None, request).await?;
                     access.may(Operation::AccountMetrics, None, None, None)?;
                     self.frontend.cluster_usage(set, asked, &basins, totals).await
                 };
@@ -111,7 +110,7 @@ impl Entrance {
                 authority,
             } => {
                 let usage = async {
-                    let access = self.on_behalf_of(authority, None, None, request).await?;
+                    let access = self.on_behalf_of(authority, None, request).await?;
                     access.may(Operation::BasinMetrics, Some(&basin), None, None)?;
                     self.frontend.cluster_basin_usage(&basin, set, asked).await
                 };
@@ -120,22 +119,17 @@ impl Entrance {
         }
     }
 
-    /// The client for whom another cluster calls. An earlier release sends at most the ID of its token, and is trusted
-    /// without one.
+    /// The client for whom another cluster calls.
     async fn on_behalf_of(
         &self,
-        authority: Option<Authority>,
-        id: Option<AccessTokenId>,
+        authority: Authority,
         address: Option<SocketAddr>,
         request: &Parts,
     ) -> Result<Access, ServiceError> {
-        let (caller, is_operator) = match (authority, id) {
-            (Some(Authority::Token(Encoded(token))), _) => {
-                (self.auth.holder(&token.id, Some(token.key)).await?, false)
-            }
-            (Some(Authority::Guest), _) => (self.auth.caller(&HeaderMap::new()).await?, false),
-            (None, Some(id)) => (self.auth.holder(&id, None).await?, false),
-            (Some(Authority::Operator), _) | (None, None) => (Caller::anybody(), true),
+        let (caller, is_operator) = match authority {
+            Authority::Token(Encoded(token)) => (self.auth.holder(&token.id, token.key).await?, false),
+            Authority::Guest => (self.auth.caller(&HeaderMap::new()).await?, false),
+            Authority::Operator => (Caller::anybody(), true),
         };
         let mut ctx = RequestContext::internal().clone();
         ctx.address = address;

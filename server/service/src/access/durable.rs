@@ -10,11 +10,6 @@ use crate::operations::Lookup;
 use crate::operations::durable::{Appended, Creation, DurableError, Post, Put, Reader, Start, StreamState};
 
 impl Access {
-    /// Fails below the cluster version that has the protocol.
-    pub async fn require_durable_streams(&self) -> Result<(), ServiceError> {
-        self.frontend.require_durable_streams().await
-    }
-
     /// Returns the stream, and whether this request created it.
     pub async fn durable_create(
         &self,

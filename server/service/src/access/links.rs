@@ -52,7 +52,7 @@ impl Access {
         expiry: LinkExpiry,
     ) -> Result<ReadLink, ServiceError> {
         self.enter(Operation::Read, basin, stream)?;
-        self.frontend.makes_links()?;
+        self.frontend.accepts_links()?;
         let expires_at_ms = expiry.resolve(self.frontend.link_time_ms())?;
         let link = self.ctx.caller.sign_link(basin, stream, expires_at_ms);
         let stream = utf8_percent_encode(stream, ESCAPED);

@@ -11,10 +11,6 @@ use crate::audit::Subject;
 use crate::operations::usage::{AccountSet, Asked, BasinSet};
 
 impl Access {
-    pub fn keeps_usage(&self) -> Result<(), ServiceError> {
-        self.frontend.keeps_usage()
-    }
-
     /// Tells of no basins but those within the caller's scope.
     pub async fn account_usage(&self, set: AccountSet, asked: Asked) -> Result<Vec<Metric>, ServiceError> {
         self.may(Operation::AccountMetrics, None, None, None)?;

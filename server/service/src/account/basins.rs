@@ -83,12 +83,10 @@ impl Accounts {
             let created = if entry.location == account.location {
                 self.create_reserved(ctx, create.clone()).await
             } else {
-                let actor = ctx.actor();
                 let call = PeerCall::Create {
                     create: Encoded(create.clone()),
-                    by: actor.token,
-                    address: actor.address,
-                    authority: Some(ctx.authority()),
+                    address: ctx.actor().address,
+                    authority: ctx.authority(),
                 };
                 self.ask(&entry.location, call)
                     .await
@@ -129,7 +127,7 @@ impl Accounts {
             name,
             location,
             holders,
-            authority: Some(ctx.authority()),
+            authority: ctx.authority(),
         };
         Ok(self
             .clusters

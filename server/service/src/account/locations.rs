@@ -6,7 +6,6 @@ use millrace_api::name::{BasinName, LocationName};
 use millrace_metadata::command::LeaveAccount;
 use millrace_metadata::record::AccessTokenRecord;
 use millrace_metadata::record::account::{Account, ClusterSecret};
-use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use serde_json::json;
 use tokio::task::yield_now;
@@ -19,7 +18,6 @@ use super::{Accounts, must_exist};
 use crate::audit::{Detail, Subject};
 use crate::clusters::{Peer, PeerCall, PeerError, Sender, storage, unavailable};
 use crate::context::RequestContext;
-use crate::metadata::needs_feature;
 
 impl Accounts {
     pub async fn change_locations(
@@ -30,12 +28,6 @@ impl Accounts {
     ) -> Result<LocationResponse, ServiceError> {
         if self.lifecycle.is_refusing() {
             return Err(ServiceError::draining());
-        }
-        if !self.metadata.has_feature(Feature::Locations).await? {
-            return Err(ServiceError::invalid(needs_feature(
-                "joining clusters",
-                Feature::Locations,
-            )));
         }
         let (operation, arguments) = match &request.action {
             LocationAction::Add { location, url, .. } => {

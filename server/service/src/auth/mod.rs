@@ -67,12 +67,8 @@ impl Auth {
         }
     }
 
-    /// The holder of a token that another cluster has seen. Earlier releases name only its ID.
-    pub(crate) async fn holder(
-        &self,
-        id: &AccessTokenId,
-        key: Option<SecretKey>,
-    ) -> Result<Caller, ServiceError> {
+    /// The holder of a token that another cluster has seen.
+    pub(crate) async fn holder(&self, id: &AccessTokenId, key: SecretKey) -> Result<Caller, ServiceError> {
         match self {
             Self::Open | Self::Operator => Ok(Caller::anybody()),
             Self::Tokens(tokens) => tokens.holder(id, key).await,

@@ -128,14 +128,14 @@ impl Tokens {
     pub(super) async fn holder(
         self: &Arc<Self>,
         id: &AccessTokenId,
-        key: Option<SecretKey>,
+        key: SecretKey,
     ) -> Result<Caller, ServiceError> {
         if let Some(guests) = self.guests.load().as_deref() {
             return Ok(Caller::guest(guests.clone()));
         }
         let find = || {
             let token = self.unexpired(self.meta.state().at_once(|state| state.access_token(id)))?;
-            Ok(token.filter(|token| key.is_none_or(|key| key == token.as_issuer().key)))
+            Ok(token.filter(|token| key == token.as_issuer().key))
         };
         self.identify(find, || None, unknown).await
     }

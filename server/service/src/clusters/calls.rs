@@ -48,16 +48,13 @@ pub enum PeerCall {
         name: BasinName,
         location: Option<LocationName>,
         holders: Vec<AccessTokenId>,
-        #[serde(default)]
-        authority: Option<Authority>,
+        authority: Authority,
     },
     /// [`BasinProvisioned`].
     Create {
         create: Encoded<CreateBasin>,
-        by: Option<AccessTokenId>,
         address: Option<SocketAddr>,
-        #[serde(default)]
-        authority: Option<Authority>,
+        authority: Authority,
     },
     /// To the home: nothing, once the directory shows these basins as the location has them.
     Reconcile {
@@ -74,15 +71,13 @@ pub enum PeerCall {
         asked: Asked,
         basins: Names,
         totals: bool,
-        #[serde(default)]
-        authority: Option<Authority>,
+        authority: Authority,
     },
     BasinUsage {
         basin: BasinName,
         set: BasinSet,
         asked: Asked,
-        #[serde(default)]
-        authority: Option<Authority>,
+        authority: Authority,
     },
     /// To the home, with an invitation: its roster and cursor.
     Enroll(Enrollment),
@@ -90,8 +85,7 @@ pub enum PeerCall {
     Leave,
 }
 
-/// For whom a call is made. Its receiver authorizes it, because the caller may have missed a revocation. Earlier releases
-/// neither send nor read this.
+/// For whom a call is made. Its receiver authorizes it, because the caller may have missed a revocation.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Authority {
@@ -132,8 +126,7 @@ pub struct Asked {
     pub start: Option<u32>,
     pub end: Option<u32>,
     pub interval: Option<Interval>,
-    /// A basin's storage as byte-hours, instead of its size. Earlier releases ignore this.
-    #[serde(default)]
+    /// A basin's storage as byte-hours, instead of its size.
     pub byte_hours: bool,
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 use millrace_api::access::Names;
+use millrace_api::error::ErrorCode;
 use millrace_api::json::Metric;
 use millrace_api::name::{BasinName, LocationName};
 use millrace_server_base::error::ServiceError;
@@ -30,7 +31,7 @@ impl Frontend {
             asked,
             basins: basins.clone(),
             totals,
-            authority: Some(ctx.authority()),
+            authority: ctx.authority(),
         })
         .await?;
         self.usage.account_did(Counter::AccountMetrics);
@@ -56,7 +57,7 @@ impl Frontend {
                 basin: basin.clone(),
                 set,
                 asked,
-                authority: Some(ctx.authority()),
+                authority: ctx.authority(),
             })
             .await?;
         }
@@ -80,13 +81,13 @@ impl Frontend {
         let parts: Vec<Vec<Metric>> =
             try_join_all(others.into_iter().map(|it| self.accounts.ask(it, call()))).await?;
         for part in parts.iter().flatten() {
-            sums.iter_mut().for_each(|sum| add(sum, part));
+            sums.iter_mut().try_for_each(|sum| add(sum, part))?;
         }
         Ok(())
     }
 }
 
-fn add(sum: &mut Metric, part: &Metric) {
+fn add(sum: &mut Metric, part: &Metric) -> Result<(), ServiceError> {
     match (sum, part) {
         (Metric::Label(sum), Metric::Label(part)) if sum.name == part.name => {
             sum.values.extend_from_slice(&part.values);
@@ -99,10 +100,13 @@ fn add(sum: &mut Metric, part: &Metric) {
         (Metric::Gauge(sum), Metric::Gauge(part)) if sum.name == part.name => {
             add_points(&mut sum.values, &part.values);
         }
-        // An earlier release answers a request for byte-hours with its size at the end of each hour.
-        (Metric::Accumulation(sum), Metric::Gauge(part)) => add_points(&mut sum.values, &part.values),
+        (Metric::Accumulation(_), Metric::Gauge(_)) => {
+            let why = "another location runs a release that does not report byte-hours; upgrade it";
+            return Err(ServiceError::new(ErrorCode::NotImplemented, why));
+        }
         _ => {}
     }
+    Ok(())
 }
 
 fn add_points(sum: &mut Vec<(u32, u64)>, part: &[(u32, u64)]) {

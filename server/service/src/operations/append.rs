@@ -7,7 +7,6 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::durable::require_json;
 use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::traces::Span;
 use millrace_server_channel::admission::{Admission, Holder};
@@ -19,7 +18,6 @@ use tokio::time::{Instant, timeout};
 use super::Frontend;
 use super::resolve::{Intent, Lookup, Resolved};
 use crate::context::RequestContext;
-use crate::metadata::needs_feature;
 
 impl Frontend {
     /// Appends one batch; it is durable when this returns `Ok`.
@@ -50,7 +48,6 @@ impl Frontend {
         // Moved before it is borrowed, so that the future has room for one copy less.
         let mut batch = Some(batch);
         let first = batch.as_ref().expect("it was just set");
-        self.require_known_commands(first).await?;
         let received = Instant::now();
         let input = first.input().clone();
         let mut asking = self.asking(lookup);
@@ -108,17 +105,6 @@ impl Frontend {
         let trace = span.map(Span::below);
         let reply = place.append(resolved.stream, batch, source, permit, trace);
         settled(entry.watch(reply), self.admission.timeout).await
-    }
-
-    /// An owner of an earlier release would skip `close` in a takeover, and so reopen the stream.
-    pub(super) async fn require_known_commands(&self, batch: &AppendBatch) -> Result<(), ServiceError> {
-        if !batch.closes() || self.metadata.has_feature(Feature::DurableStreams).await? {
-            return Ok(());
-        }
-        Err(ServiceError::invalid(needs_feature(
-            "the close command",
-            Feature::DurableStreams,
-        )))
     }
 
     /// The batch as the stream stores it. Every attempt encrypts anew: the name may belong to another stream by then.

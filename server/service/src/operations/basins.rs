@@ -191,7 +191,7 @@ impl Frontend {
         create.location = self.location_to_store(&create.name, location).await?;
         // A new basin counts against the limits of the caller's token and of its issuers.
         let tokens: Vec<_> = ctx.caller.lineage().cloned().collect();
-        let quotas = self.basin_quotas(&create.name, &tokens).await?;
+        let quotas = (!tokens.is_empty()).then(|| self.limits.quotas(&tokens, |limit| limit.basins));
         let subject = Subject::basin(&create.name);
         let noted = |reply: &command::BasinProvisioned| subject.provisioned(reply.outcome);
         let reply = match quotas {

@@ -9,7 +9,6 @@ use millrace_metadata::query::{AccessTokenRecord, Issuer};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 
-use super::quotas::too_early;
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
 use crate::auth::ISSUERS_MAX;
@@ -25,9 +24,6 @@ impl Frontend {
     ) -> Result<u64, ServiceError> {
         self.admit()?;
         self.metadata.linearize().await?;
-        if !self.keeps_counts().await? {
-            return Err(too_early("revoking with cascade"));
-        }
         // The caller may be among the revoked, and could not repeat an interrupted cascade.
         ctx.revocation.must_finish();
         let (mut revoked, by) = (0, self.metadata.revoker(ctx).await?);

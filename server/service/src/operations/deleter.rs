@@ -5,12 +5,10 @@ use std::future::ready;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::future::join_all;
 use millrace_api::access::Operation;
 use millrace_api::id::StreamId;
 use millrace_metadata::command::{Command, DeleteDueStreams, Outcome, Response};
 use millrace_metadata::query::StreamRecord;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::{Cause, StreamDeleter};
 
@@ -18,37 +16,15 @@ use super::Frontend;
 use crate::audit::{Actor, Detail, Subject};
 use crate::context::RequestContext;
 
-/// Single deletions of one batch that are in flight. They leave room for requests in each write of the Raft log.
-const SINGLES_MAX: usize = 64;
-
 #[async_trait]
 impl StreamDeleter for Frontend {
     async fn delete_due(&self, streams: &[StreamRecord], command: DeleteDueStreams) -> Result<(), MetaError> {
         let records: BTreeMap<_, _> = streams.iter().map(|stream| (stream.id, stream)).collect();
-        let mut singles: Vec<(Command, _)> = Vec::new();
-        for one in &command.expired {
-            let stream = records[&one.stream];
-            singles.push((one.clone().into(), (stream, Cause::of_expiry(stream))));
-        }
-        for one in &command.empty {
-            singles.push((one.clone().into(), (records[&one.stream], Cause::Empty)));
-        }
-        if self.meta.version()?.has(Feature::BatchedEndings) {
-            let causes = singles.into_iter().map(|(_, cause)| cause).collect();
-            return self.delete_unasked(command.into(), causes).await;
-        }
-        for group in singles.chunks(SINGLES_MAX) {
-            let mut jobs = Vec::new();
-            for (command, cause) in group {
-                jobs.push(self.delete_unasked(command.clone(), vec![*cause]));
-            }
-            for result in join_all(jobs).await {
-                if !matches!(result, Err(MetaError::Refused(_))) {
-                    result?;
-                }
-            }
-        }
-        Ok(())
+        let expired = command.expired.iter().map(|it| records[&it.stream]);
+        let expired = expired.map(|stream| (stream, Cause::of_expiry(stream)));
+        let empty = command.empty.iter().map(|it| (records[&it.stream], Cause::Empty));
+        let causes = expired.chain(empty).collect();
+        self.delete_unasked(command.into(), causes).await
     }
 }
 

@@ -20,7 +20,6 @@ impl Frontend {
         lookup: Lookup<'_>,
         with_stream_seq: bool,
     ) -> Result<StreamExport, ServiceError> {
-        self.require_durable_streams().await?;
         let state = self.durable_state(lookup).await;
         let state = state.map_err(|error| match self.explain_missing(lookup, error) {
             DurableError::Service(error) => error,

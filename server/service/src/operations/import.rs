@@ -37,7 +37,6 @@ use super::basins::page_limit;
 use super::convert::outcome;
 use super::export::imported_state;
 use super::owner::{OWNER_TIMEOUT, Search};
-use super::quotas::{StreamLimit, needs_version_3};
 use super::streams::stream_not_found;
 use super::types::{ListRequest, Page, Provisioned};
 use super::{Frontend, change_error, read_error};
@@ -60,28 +59,14 @@ impl ImportOf<'_> {
 }
 
 impl Frontend {
-    /// Whether the cluster is at the version that has imports.
-    pub async fn imports_enabled(&self) -> Result<bool, ServiceError> {
-        self.admit()?;
-        self.keeps_counts().await
-    }
-
     pub async fn import_support(&self) -> Result<ImportSupport, ServiceError> {
+        self.admit()?;
         Ok(ImportSupport {
-            imports_enabled: self.imports_enabled().await?,
-            watches_enabled: self.metadata.has_feature(Feature::Watches).await?,
+            imports_enabled: true,
+            watches_enabled: true,
             queues_enabled: self.metadata.has_feature(Feature::Queues).await?,
-            durable_streams_enabled: self.metadata.has_feature(Feature::DurableStreams).await?,
+            durable_streams_enabled: true,
         })
-    }
-
-    async fn require_imports(&self) -> Result<(), ServiceError> {
-        if self.imports_enabled().await? {
-            Ok(())
-        } else {
-            let why = needs_version_3("importing streams");
-            Err(ServiceError::new(ErrorCode::NotImplemented, why))
-        }
     }
 
     /// Refuses a request that is not the importer's if an import holds the name. `found` is the stream with that name,
@@ -117,7 +102,7 @@ impl Frontend {
         name: &BasinName,
         wanted: BasinImport,
     ) -> Result<BasinImport, ServiceError> {
-        self.require_imports().await?;
+        self.admit()?;
         self.metadata.linearize().await?;
         let command = SetBasinImport {
             name: name.clone(),
@@ -180,16 +165,10 @@ impl Frontend {
         name: &StreamName,
         request: BeginImportRequest,
     ) -> Result<Provisioned<StreamImport>, ServiceError> {
-        self.require_imports().await?;
+        self.admit()?;
         let (config, class_name) = valid(request.config.into())?;
-        if request.json {
-            self.require_durable_streams().await?;
-        }
         self.require_room_for(basin, name)?;
-        let limit = match self.limits.streams_max(basin) {
-            Some(most) => self.stream_limit(basin, name, most).await?,
-            None => StreamLimit::None,
-        };
+        let most = self.stream_limit(basin).await?;
         let now_ms = self.clock.later_ms();
         let command = BeginImport {
             create: CreateStream {
@@ -205,7 +184,7 @@ impl Frontend {
             start: request.start,
             cipher: request.cipher,
             json: request.json,
-            most: limit.for_group(),
+            most,
         };
         let subject = Subject::stream(basin, name).with(Detail::Import {
             import: "begin",
@@ -263,9 +242,6 @@ impl Frontend {
         request: EndImportRequest,
     ) -> Result<StreamImport, ServiceError> {
         let (config, class_name) = valid(request.config.into())?;
-        if request.durable.is_some() {
-            self.require_durable_streams().await?;
-        }
         let durable = request.durable.map(imported_state);
         let command = |now_ms| EndImport {
             stream: import.id,
@@ -305,7 +281,7 @@ impl Frontend {
 
     /// The stream that the import created. The caller's rights were checked for the name, so the ID must belong to it.
     async fn imported(&self, import: ImportOf<'_>) -> Result<StreamRecord, ServiceError> {
-        self.require_imports().await?;
+        self.admit()?;
         self.metadata.linearize().await?;
         match self.look_up(import.basin, import.stream)? {
             Some(found) if found.is_import(import.id) => Ok(StreamRecord::clone(&found)),

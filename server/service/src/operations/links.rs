@@ -1,11 +1,9 @@
 //! What read links need from the node: whether they are enabled, and the time.
 
 use millrace_api::error::ErrorCode;
-use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 
-use super::quotas::needs_version_3;
-use super::{Frontend, read_error};
+use super::Frontend;
 
 impl Frontend {
     pub(crate) fn accepts_links(&self) -> Result<(), ServiceError> {
@@ -17,21 +15,6 @@ impl Frontend {
             Some(true) | None => return Ok(()),
         };
         Err(ServiceError::new(ErrorCode::NotImplemented, why))
-    }
-
-    /// A link must work on every node, and earlier releases would reject it.
-    pub(crate) fn makes_links(&self) -> Result<(), ServiceError> {
-        self.accepts_links()?;
-        if !self
-            .meta
-            .version()
-            .map_err(|error| read_error(&error))?
-            .has(Feature::ReadLinks)
-        {
-            let why = needs_version_3("creating read links");
-            return Err(ServiceError::new(ErrorCode::NotImplemented, why));
-        }
-        Ok(())
     }
 
     /// The time by which links expire, as tokens do.

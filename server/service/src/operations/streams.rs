@@ -14,7 +14,6 @@ use millrace_metadata::command::{
 };
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::refused::Refused;
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
@@ -26,7 +25,6 @@ use tokio::time::timeout;
 use super::basins::{page_limit, request_key};
 use super::convert::{provisioned_stream, stream_info};
 use super::owner::{OWNER_TIMEOUT, Search};
-use super::quotas::StreamLimit;
 use super::types::{CreateStream, ListRequest, Page, Provisioned, StreamInfo};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
@@ -112,63 +110,11 @@ impl Frontend {
         name: StreamName,
         config: Named<StreamConfig>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        self.admit()?;
-        let reply = match self.ensure_by_patch(ctx, basin, &name, &config).await? {
-            Some(reply) => reply,
-            None => {
-                self.provision_stream(ctx, basin, name, config, CreateMode::Ensure, None)
-                    .await?
-            }
-        };
+        let reply = self
+            .provision_stream(ctx, basin, name, config, CreateMode::Ensure, None)
+            .await?;
         self.refresh(&reply.stream).await?;
         Ok(provisioned_stream(&reply))
-    }
-
-    /// Without [`Feature::KeptRetention`], `Ensure` resets omitted fields, so an existing stream is patched instead. It
-    /// counts as used, because an append may overtake the patch. `None` if `Ensure` is safe.
-    async fn ensure_by_patch(
-        &self,
-        ctx: &RequestContext,
-        basin: &BasinName,
-        name: &StreamName,
-        Named { config, class_name }: &Named<StreamConfig>,
-    ) -> Result<Option<command::StreamProvisioned>, ServiceError> {
-        fn patch<T>(asked: Option<T>, keep: bool) -> Patch<T> {
-            asked.map_or(if keep { Patch::Keep } else { Patch::Clear }, Patch::Set)
-        }
-        // A missing feature is confirmed by a linearizable read, so the lookup is current.
-        if config.validate().is_err() || self.metadata.has_feature(Feature::KeptRetention).await? {
-            return Ok(None);
-        }
-        let Some(stream) = self.look_up(basin, name)? else {
-            return Ok(None);
-        };
-        let wanted = config.resolve(&self.metadata.basin(basin)?.config.default_stream_config);
-        let command = ReconfigureStream {
-            basin: basin.clone(),
-            name: name.clone(),
-            change: StreamReconfiguration {
-                storage_class: patch(config.storage_class, false),
-                retention: patch(config.retention, stream.retains_at_least(wanted.retention)),
-                timestamping_mode: patch(config.timestamping_mode, false),
-                timestamping_uncapped: patch(config.timestamping_uncapped, false),
-                delete_on_empty_min_age_secs: patch(
-                    config.delete_on_empty_min_age_secs,
-                    stream.survives_empty_at_least(wanted.delete_on_empty_min_age_secs),
-                ),
-            },
-            class_name: class_name.clone(),
-            now_ms: self.now_ms_from(Feature::EmptyTimerReset).await?,
-        };
-        let subject = Subject::stream(basin, name);
-        match self
-            .metadata
-            .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
-            .await
-        {
-            Err(MetaError::Refused(Refused::StreamNotFound(_))) => Ok(None),
-            reply => self.created(basin, name, reply).await.map(Some),
-        }
     }
 
     /// With `activate_as`, the class that a new stream will have, the same entry activates it if the cluster can.
@@ -186,14 +132,10 @@ impl Frontend {
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         self.require_room_for(basin, &name)?;
-        let limit = match self
-            .limits
-            .streams_max(basin)
-            .filter(|_| !self.audit.is_in(basin))
-        {
-            // In memory of its own: this is a part of every request that may create its stream.
-            Some(most) => Box::pin(self.stream_limit(basin, &name, most)).await?,
-            None => StreamLimit::None,
+        let most = if self.audit.is_in(basin) {
+            None
+        } else {
+            self.stream_limit(basin).await?
         };
         let now_ms = self.clock.later_ms();
         let id = if planted(Bug::StreamIdReused) {
@@ -215,7 +157,6 @@ impl Frontend {
         let subject = Subject::stream(basin, &name);
         let noted = |reply: &command::StreamProvisioned| subject.provisioned(reply.outcome);
         let home = activate_as.and_then(|class| Some((self.first_channel(class, command.id)?, class)));
-        let most = limit.for_group();
         let created = match (home, most) {
             (Some((channel, class)), most) => {
                 let command = CreateActiveStream {
@@ -235,22 +176,12 @@ impl Frontend {
             }
             (None, None) => self.metadata.propose(ctx, command, noted).await,
         };
-        if let StreamLimit::Node(turn) = limit {
-            match &created {
-                Ok(reply) => turn.end(reply.outcome == command::Outcome::Created),
-                Err(error) if error.may_have_happened() => {}
-                Err(_) => turn.end(false),
-            }
-        }
         self.created(basin, &name, created).await
     }
 
     /// The channel on which a stream is activated as it is created. Without one, its first append activates it, and reports
     /// what is in the way.
     pub(super) fn first_channel(&self, class: StorageClass, stream: StreamId) -> Option<ChannelId> {
-        if !self.meta.version().ok()?.has(Feature::BatchedLifecycle) {
-            return None;
-        }
         self.channels.choose(class, stream).ok()?
     }
 
@@ -342,7 +273,7 @@ impl Frontend {
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         let now_ms = match change.delete_on_empty_min_age_secs {
             Patch::Keep => None,
-            Patch::Clear | Patch::Set(_) => self.now_ms_from(Feature::EmptyTimerReset).await?,
+            Patch::Clear | Patch::Set(_) => Some(self.clock.later_ms()),
         };
         let command = ReconfigureStream {
             basin: basin.clone(),
@@ -361,15 +292,6 @@ impl Frontend {
         self.refresh(&reply.stream).await?;
         self.usage.basin_did(basin, Counter::ReconfigureStream);
         Ok(config_of(reply.stream))
-    }
-
-    /// The time for a field of a command that needs this feature; `None` without it.
-    async fn now_ms_from(&self, feature: Feature) -> Result<Option<u64>, ServiceError> {
-        Ok(self
-            .metadata
-            .has_feature(feature)
-            .await?
-            .then(|| self.clock.later_ms()))
     }
 
     /// Marks the stream as deleting. Nothing of it is read or appended after this has returned. Background tasks free

@@ -37,17 +37,6 @@ impl BasinSet {
 }
 
 impl Frontend {
-    /// Whether usage is kept. It is not while the cluster can go back to a release that knows nothing of it.
-    pub fn keeps_usage(&self) -> Result<(), ServiceError> {
-        match self.meta.version() {
-            Ok(version) if !version.has(Feature::Usage) => {
-                Err(ServiceError::not_implemented("usage reporting"))
-            }
-            Ok(_) => Ok(()),
-            Err(error) => Err(read_error(&error)),
-        }
-    }
-
     /// Of these basins. Operations of the account belong to no basin, and are told only with `totals`.
     pub(crate) async fn cluster_usage(
         &self,

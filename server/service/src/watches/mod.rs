@@ -53,7 +53,7 @@ impl<'a> Watches<'a> {
 
     /// Whether the cluster's version has this kind of stream.
     pub async fn supports(self, watch: &Watch) -> Result<bool, ServiceError> {
-        self.frontend.metadata.has_feature(feature_of(watch)).await
+        Ok(!watch.is_queue() || self.frontend.metadata.has_feature(Feature::Queues).await?)
     }
 
     /// Like [`Frontend::create_stream`]. The watch gets a random epoch.
@@ -109,16 +109,10 @@ impl<'a> Watches<'a> {
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         if !self.supports(&watch).await? {
-            return Err(ServiceError::invalid(needs_feature(
-                &format!("a {}", watch.kind()),
-                feature_of(&watch),
-            )));
+            return Err(ServiceError::invalid(needs_feature("a queue", Feature::Queues)));
         }
         self.frontend.require_room_for(basin, &name)?;
-        let most = match self.frontend.limits.streams_max(basin) {
-            Some(most) => self.frontend.stream_limit(basin, &name, most).await?.for_group(),
-            None => None,
-        };
+        let most = self.frontend.stream_limit(basin).await?;
         let has_tenants = self.frontend.metadata.has_feature(Feature::WatchTenants).await?;
         let now_ms = self.frontend.clock.later_ms();
         let subject = Subject::stream(basin, &name).with(detail(&watch));
@@ -280,14 +274,6 @@ impl<'a> Watches<'a> {
             ));
         }
         Ok(event)
-    }
-}
-
-fn feature_of(watch: &Watch) -> Feature {
-    if watch.is_queue() {
-        Feature::Queues
-    } else {
-        Feature::Watches
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout_at;
 use tonic::Code;
 
 use super::console::{Console, count, size};
-use crate::admin::client::{CallError, Failure, NO_TIMEOUT};
+use crate::admin::client::{CallError, NO_TIMEOUT};
 use crate::admin::pb;
 use crate::admin::pb::backup_event::Event;
 use crate::admin::reach::{ReachArgs, Scope};
@@ -50,15 +50,13 @@ pub async fn run(url: &str, args: &ReachArgs, env: Env) -> anyhow::Result<()> {
         }
     }
     let request = pb::CreateBackupRequest { url: url.to_owned() };
-    let mut started = client.ask(&address, request.clone()).await;
-    if address != first && matches!(&started, Err(error) if error.kind == Failure::Unsupported) {
-        address = first;
-        started = client.ask(&address, request).await;
-    }
-    let failed = |error: CallError| match error.kind {
-        Failure::Unsupported => anyhow!("{address}: this node's release cannot take backups; upgrade it"),
-        _ if client.is_standalone() => error.into(),
-        _ => anyhow!("{address}: {error}"),
+    let started = client.ask(&address, request).await;
+    let failed = |error: CallError| {
+        if client.is_standalone() {
+            error.into()
+        } else {
+            anyhow!("{address}: {error}")
+        }
     };
     let mut events = started.map_err(failed)?;
     let mut waits = 0;

@@ -65,7 +65,7 @@ impl Session {
         loop {
             let status = self.led().await?;
             self.member(&status, node)?;
-            // The node is asked in any case: a new leader of 030deb2 shows a drained node as alive until it hears of it.
+            // The node is asked in any case, because the leader's view may be out of date.
             let told = self.set_aside(&status, node, false).await?;
             if told
                 && status

@@ -176,10 +176,6 @@ impl Session {
         match self.client.ask(address, request).await {
             Ok(answer) => Ok(answer.r#gen),
             Err(error) => Err(match error.kind {
-                Failure::Unsupported => anyhow!(
-                    "node {node} runs a release that cannot replace a zone by URL. Finish the upgrade, or put \
-                     the URL in express on every node, restart them and omit the URL here"
-                ),
                 Failure::Refused | Failure::Invalid => error.into(),
                 _ => anyhow!("node {node}: {error}; run the command again"),
             }),

@@ -1,7 +1,6 @@
 //! `status`: healthy only if every member says so itself.
 //!
-//! The leader's view is not enough. It takes seconds to miss a node, and a new leader of release 030deb2 counts nodes as
-//! alive that it has never heard.
+//! The leader's view is not enough. It takes seconds to miss a node.
 
 use std::time::Duration;
 
@@ -9,8 +8,8 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Session;
-use crate::admin::client::{CallError, Client, Failure};
-use crate::admin::pb::{self, State};
+use crate::admin::client::Client;
+use crate::admin::pb;
 use crate::admin::render;
 use crate::admin::status::{ClusterStatus, Verdict};
 
@@ -44,7 +43,7 @@ async fn confirmed(client: &Client, status: &mut ClusterStatus) -> Verdict {
             continue;
         };
         match answer.and_then(|answer| answer.nodes.into_iter().find(is_it)) {
-            // Newer than its last heartbeat, and a leader of 030deb2 passes none on.
+            // Newer than its last heartbeat.
             Some(itself) => listed.conditions = itself.conditions,
             None => listed.answers = None,
         }
@@ -68,10 +67,10 @@ async fn examine(
         Ok(answer) => answer,
         Err(why) => return (None, Some(why)),
     };
-    let mut found = doubt(leader, &answer);
-    if found.is_none() && answer.configured_security.is_none() {
-        found = doubt_of_earlier_release(client, member).await;
-    }
+    let is_too_old = answer.configured_security.is_none();
+    let too_old =
+        || "runs a release that this command does not support; use that release's command".to_owned();
+    let found = is_too_old.then(too_old).or_else(|| doubt(leader, &answer));
     (Some(answer), found)
 }
 
@@ -119,37 +118,6 @@ pub(super) fn doubt(leader: &pb::DescribeResponse, answer: &pb::DescribeResponse
     }
 }
 
-/// Release 030deb2 reports no conditions, so this asks for what they would say. It is the one without cluster versions.
-async fn doubt_of_earlier_release(client: &Client, member: &pb::Node) -> Option<String> {
-    let address = &member.cluster_address;
-    let silent = |error: CallError| format!("does not answer at {address}: {error}");
-    match client.query(address, pb::DescribeUpgradeRequest {}).await {
-        Ok(_) => return None,
-        Err(error) if error.kind == Failure::Unsupported => {}
-        Err(error) => return Some(silent(error)),
-    }
-    if member.state() == State::Draining {
-        return Some(
-            "is drained or stopping (its release does not report which); restart or resume it".into(),
-        );
-    }
-    match client.query(address, pb::ListZonesRequest::default()).await {
-        Ok(listed) => listed.zones.iter().find_map(doubt_of_zone),
-        Err(error) => Some(silent(error)),
-    }
-}
-
-fn doubt_of_zone(zone: &pb::Zone) -> Option<String> {
-    match (zone.state.as_str(), zone.repair_backlog) {
-        ("ok", 0) => None,
-        ("ok", missing) => Some(format!(
-            "reports that zone {} is missing {missing} objects",
-            zone.zone
-        )),
-        (state, _) => Some(format!("reports zone {} as {state}", zone.zone)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,18 +151,5 @@ mod tests {
         );
         assert!(of(|member| member.leader = None).is_some());
         assert!(of(|member| member.term = 8).is_some());
-    }
-
-    #[test]
-    fn a_zone_counts_only_if_it_is_complete() {
-        let of = |state: &str, repair_backlog| {
-            doubt_of_zone(&pb::Zone {
-                state: state.into(),
-                repair_backlog,
-                ..pb::Zone::default()
-            })
-        };
-        assert_eq!(of("ok", 0), None);
-        assert!(of("ok", 3).is_some() && of("dark", 0).is_some());
     }
 }

@@ -13,7 +13,7 @@ use millrace_server_node::admin::top::{add_rates, request};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::client::{CallError, Client, Failure};
+use super::client::{CallError, Client};
 use super::pb;
 use super::reach::ReachArgs;
 use crate::output;
@@ -86,12 +86,7 @@ impl Load {
             Err(error) => self.missing.push(Missing {
                 node: node.node,
                 address: node.cluster_address.clone(),
-                reason: match error.kind {
-                    Failure::Unsupported => {
-                        "it runs an older release that does not track load; upgrade it".into()
-                    }
-                    _ => error.to_string(),
-                },
+                reason: error.to_string(),
             }),
         }
     }

@@ -174,7 +174,7 @@ mod tests {
                 &[("b/a\x1b[2J", 50.0), ("b/both", 40.0), ("b/small", 1.0)],
             )),
             Ok(answer(17.0, 2.0, &[("b/both", 30.0)])),
-            Err(CallError::new(Failure::Unsupported, "")),
+            Err(CallError::new(Failure::Unsupported, "unknown method")),
             Err(CallError::new(Failure::Transient, "connection refused")),
         ];
         let mut load = Load::default();
@@ -193,7 +193,7 @@ mod tests {
        0 B     0 B         200.0  (all streams)
 
 Mean of the last 12 to 17 s; nodes counted: 2 of 4.
-Node 3 at n3:9080 is not counted: it runs an older release that does not track load; upgrade it
+Node 3 at n3:9080 is not counted: unknown method
 Node 4 at n4:9080 is not counted: connection refused
 ";
         assert_eq!(view.text(), expected);

@@ -4,11 +4,10 @@ pub mod args;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Once;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
-use millrace_api::json::{self, Metric, MetricsResponse, Point};
+use millrace_api::json::{self, Metric, MetricsResponse};
 use millrace_server_base::env::Env;
 use serde::Serialize;
 
@@ -121,26 +120,20 @@ impl Endpoint {
     }
 
     async fn stored(&self, basin: &str, period: &Range<u32>) -> anyhow::Result<u64> {
-        static OLD_SERVER: Once = Once::new();
-        let mut byte_secs = 0;
+        let mut byte_hours = 0u64;
         for part in parts(period) {
             for metric in self.metrics(basin, "storage", "&byte_hours=true", &part).await? {
-                match metric {
-                    Metric::Accumulation(hours) => {
-                        let values = hours.values.iter().map(|(_, value)| u128::from(*value));
-                        byte_secs += values.sum::<u128>() * u128::from(HOUR_SECS);
-                    }
-                    Metric::Gauge(gauge) => {
-                        OLD_SERVER.call_once(|| {
-                            output::note("the server runs an earlier release, so byte-hours are estimated from the size at the end of each hour\n");
-                        });
-                        byte_secs += byte_seconds(&gauge.values, &part);
-                    }
-                    Metric::Label(_) => {}
-                }
+                let Metric::Accumulation(hours) = metric else {
+                    anyhow::bail!("the server runs a release that does not report byte-hours; upgrade it");
+                };
+                byte_hours = hours
+                    .values
+                    .iter()
+                    .map(|(_, value)| *value)
+                    .fold(byte_hours, u64::saturating_add);
             }
         }
-        Ok(u64::try_from(byte_secs / u128::from(HOUR_SECS)).unwrap_or(u64::MAX))
+        Ok(byte_hours)
     }
 
     /// Of a basin, or of the account if its name is empty.
@@ -164,16 +157,6 @@ fn parts(period: &Range<u32>) -> impl Iterator<Item = Range<u32>> + use<> {
     let end = period.end;
     let starts = period.clone().step_by(REQUEST_SECS_MAX as usize);
     starts.map(move |start| start..end.min(start.saturating_add(REQUEST_SECS_MAX)))
-}
-
-/// Bytes for a second, from hourly values.
-fn byte_seconds(values: &[Point], period: &Range<u32>) -> u128 {
-    let within = |(start, bytes): &Point| {
-        let end = start.saturating_add(HOUR_SECS).min(period.end);
-        let secs = end.saturating_sub(period.start.max(*start));
-        u128::from(secs) * u128::from(*bytes)
-    };
-    values.iter().map(within).sum()
 }
 
 fn rendered(bill: &Bill) -> String {
@@ -237,22 +220,6 @@ mod tests {
         let all: Vec<_> = parts(&(DAY..63 * DAY)).collect();
         assert_eq!(all, [DAY..31 * DAY, 31 * DAY..61 * DAY, 61 * DAY..63 * DAY]);
         assert_eq!(parts(&(5..6)).count(), 1);
-    }
-
-    #[test]
-    fn hours_at_the_ends_count_in_part() {
-        let values = [(0, 10), (HOUR_SECS, 20), (2 * HOUR_SECS, 40)];
-        let whole = byte_seconds(&values, &(0..3 * HOUR_SECS));
-        assert_eq!(whole, 70 * u128::from(HOUR_SECS));
-        assert_eq!(
-            byte_seconds(&values, &(HOUR_SECS - 1..2 * HOUR_SECS + 2)),
-            10 + 72_000 + 80
-        );
-        let parts = [0..100, 100..5000, 5000..3 * HOUR_SECS];
-        assert_eq!(
-            parts.iter().map(|part| byte_seconds(&values, part)).sum::<u128>(),
-            whole
-        );
     }
 
     #[test]

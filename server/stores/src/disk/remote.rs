@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_api::segment::SEGMENT_PREFIX;
-use millrace_metadata::version::Feature;
 use millrace_raft::grpc::Channel;
 use millrace_server_base::rpc::framing::framed;
 use millrace_server_channel::peer::directory::Peers;
@@ -62,8 +61,8 @@ struct Connections {
     address: String,
     /// The log index of the metadata that had this address.
     checked_at: u64,
-    /// `None` until the cluster version allows them. Deletes have the second, so that no create waits for them.
-    writes: Option<[WriteStream; 2]>,
+    /// Deletes have the second, so that no create waits for them.
+    writes: [WriteStream; 2],
     creates: Channel,
     uploads: Channel,
     others: Channel,
@@ -109,15 +108,14 @@ impl RemoteDisk {
             creates: self.peers.connection(&peer),
             uploads: self.peers.connection(&peer),
             others: self.peers.connection(&peer),
-            writes: None,
+            writes: {
+                let channel = self.peers.connection(&peer);
+                [channel.clone(), channel].map(WriteStream::new)
+            },
             address: peer.address.clone(),
             checked_at,
         });
         current.checked_at = checked_at;
-        if current.writes.is_none() && meta.version().is_ok_and(|it| it.has(Feature::StreamedDiskWrites)) {
-            let channel = self.peers.connection(&peer);
-            current.writes = Some([channel.clone(), channel].map(WriteStream::new));
-        }
         Ok(pick(current))
     }
 
@@ -132,11 +130,11 @@ impl RemoteDisk {
     /// Sends a small change through the [`WriteStream`]. `None` if it needs a call of its own, as segments do: their log may
     /// be busy for long.
     async fn stream(&self, key: &str, change: Change) -> Result<Option<bool>, StoreError> {
-        let is_delete = matches!(change, Change::Delete(_));
-        let writes = self.connected(|it| Some(it.writes.as_ref()?[usize::from(is_delete)].clone()))?;
-        let Some(writes) = writes.filter(|_| !key.starts_with(SEGMENT_PREFIX)) else {
+        if key.starts_with(SEGMENT_PREFIX) {
             return Ok(None);
-        };
+        }
+        let is_delete = matches!(change, Change::Delete(_));
+        let writes = self.connected(|it| it.writes[usize::from(is_delete)].clone())?;
         let request = pb::WriteRequest {
             id: 0,
             zone_gen: self.zone_gen(),

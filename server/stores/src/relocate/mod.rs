@@ -19,7 +19,6 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_metadata::command::RelocateZone;
 use millrace_metadata::query::is_transient;
-use millrace_metadata::version::Feature;
 use millrace_server_base::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{Marker, ZoneStore, preflight, read_marker};
@@ -101,10 +100,6 @@ impl ExpressZones {
         let (zone, meta) = (request.zone, &self.shared.meta);
         meta.linearize().await?;
         let looking = self.looking_at(zone)?.ok_or(ReplaceError::NoZone(zone))?;
-        let version = meta.version()?;
-        if !version.has(Feature::ZoneRelocation) {
-            return Err(ReplaceError::TooOld { version });
-        }
         let registered = looking.registered.ok_or(ReplaceError::NotRegistered(zone))?;
         if let Some(node) = request.location.node() {
             self.must_be_own_disk(request, node)?;

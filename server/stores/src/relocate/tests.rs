@@ -2,8 +2,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_api::id::{ChannelId, Incarnation};
-use millrace_metadata::command::{AssignChannel, CreateChannel, RegisterZone, SetVersion};
-use millrace_metadata::version::Feature;
+use millrace_metadata::command::{AssignChannel, CreateChannel, RegisterZone};
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;
 use millrace_testkit::wait::eventually;
@@ -43,7 +42,7 @@ struct Scene {
 }
 
 impl Scene {
-    async fn at_version_1() -> (Self, ExpressZones) {
+    async fn new() -> (Self, ExpressZones) {
         let mut scene = Self {
             fixture: Fixture::new().await,
             stores: Named::default(),
@@ -51,13 +50,6 @@ impl Scene {
         };
         let zones = scene.node(scene.stores.clone());
         until_at(&zones, SETTINGS).await;
-        (scene, zones)
-    }
-
-    async fn new() -> (Self, ExpressZones) {
-        let (scene, zones) = Self::at_version_1().await;
-        let version = Feature::ZoneRelocation.since();
-        zones.shared.meta.propose(SetVersion { version }).await.unwrap();
         (scene, zones)
     }
 
@@ -158,13 +150,6 @@ async fn an_emptied_store_is_replaced_at_its_recorded_location() {
     until_at(&zones, [SETTINGS[0], SETTINGS[1], NEW]).await;
     scene.stores.at(NEW).clear();
     assert_ne!(zones.relocate(&to(3, NEW)).await.unwrap(), second);
-}
-
-#[tokio::test]
-async fn a_url_needs_cluster_version_3() {
-    let (scene, zones) = Scene::at_version_1().await;
-    assert_refused(&zones, &to(3, NEW), "requires cluster version 3").await;
-    assert_eq!(scene.stores.at(NEW).object_count(), 0);
 }
 
 #[tokio::test]

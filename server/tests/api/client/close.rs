@@ -2,7 +2,6 @@
 
 use futures::{StreamExt, TryStreamExt};
 use millrace_client::*;
-use millrace_server_node::config::FinalizeAfter;
 
 use super::{client, stream_of};
 use crate::node::TestNode;
@@ -74,14 +73,4 @@ async fn closing_works_alone_or_with_records_where_timestamps_are_required() {
     assert_eq!((late.code(), late.is_stream_closed()), (Some("invalid"), true));
     with_records.close().await.unwrap();
     assert_eq!(read(&with_records).await, (vec![0, 1], Some(1)));
-}
-
-#[tokio::test]
-async fn a_refusal_before_the_upgrade_is_not_taken_for_a_closed_stream() {
-    let node = TestNode::start(|settings| settings.finalize_after = Some(FinalizeAfter(None)));
-    let error = stream_of(&client(&node)).await.close().await.unwrap_err();
-    assert_eq!(
-        (error.code(), error.may_have_happened()),
-        (Some("invalid"), false)
-    );
 }

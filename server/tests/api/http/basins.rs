@@ -1,6 +1,5 @@
 //! Basins: the JSON and the forms of request that only HTTP has.
 
-use millrace_server_node::config::FinalizeAfter;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -47,35 +46,6 @@ async fn api_007_put_without_config_is_accepted_in_every_form() {
         config["create_stream_on_read"], true,
         "a body without a type still counts"
     );
-}
-
-#[tokio::test]
-async fn until_an_upgrade_is_finalised_the_earlier_release_is_followed() {
-    let node = TestNode::start(|settings| settings.finalize_after = Some(FinalizeAfter(None)));
-    let api = Api::on(&node).await;
-    let path = format!("/basins/{}", api.basin);
-    let reply = api
-        .put(&path, json!({"config": retention(604_800)}))
-        .await
-        .expect(200);
-    assert_eq!(reply.header("s2-provision-result"), Some("noop"));
-
-    let cold = json!({"stream": "s", "config": {"storage_class": "cold"}});
-    let refused = api
-        .post("/streams", cold)
-        .await
-        .expect_error(422, "invalid")
-        .json();
-    let why = refused["message"].as_str().unwrap();
-    assert!(
-        why.contains("cold") && why.contains("cluster upgrade finalize"),
-        "{why}"
-    );
-
-    api.post("/streams", json!({"stream": "s"})).await.expect(201);
-    let change = json!({"delete_on_empty": {"min_age_secs": 3600}, "storage_class": "standard"});
-    let changed = api.patch("/streams/s", change).await.expect(200).json();
-    assert_eq!(changed["delete_on_empty"]["min_age_secs"], 3600);
 }
 
 #[tokio::test]

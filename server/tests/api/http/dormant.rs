@@ -3,16 +3,15 @@
 use millrace_testkit::wait::eventually;
 use std::time::Duration;
 
-use millrace_server_node::config::{FinalizeAfter, Settings};
+use millrace_server_node::config::Settings;
 use serde_json::json;
 
 use crate::http::support::{Api, Reply, TestNode};
 
-fn hurried(settings: &mut Settings, finalize_after: Option<Duration>) {
+fn hurried(settings: &mut Settings) {
     settings.flush_interval = Some(Duration::from_millis(50));
     settings.housekeeping_interval = Some(Duration::from_millis(100));
     settings.idle_timeout = Some(Duration::from_millis(100));
-    settings.finalize_after = Some(FinalizeAfter(finalize_after));
 }
 
 async fn metric(api: &Api, node: &TestNode, name: &str) -> Option<f64> {
@@ -23,18 +22,17 @@ async fn metric(api: &Api, node: &TestNode, name: &str) -> Option<f64> {
 }
 
 #[tokio::test]
-async fn a_stream_from_before_the_upgrade_is_measured_expires_and_is_deleted_through_the_index() {
+async fn a_stream_from_before_a_restart_is_measured_expires_and_is_deleted_through_the_index() {
     let dir = tempfile::tempdir().unwrap();
-    let node = TestNode::start_in(dir.path(), |settings| hurried(settings, None));
+    let node = TestNode::start_in(dir.path(), hurried);
     let api = Api::on(&node).await;
     for name in ["kept", "brief"] {
         api.put(&format!("/streams/{name}"), json!({})).await.expect(201);
         api.append(&format!("/streams/{name}/records"), &["xx"]).await;
     }
-    assert_eq!(metric(&api, &node, "stream_index_built_ratio").await, Some(0.0));
     node.stop().await;
 
-    let node = TestNode::start_in(dir.path(), |settings| hurried(settings, Some(Duration::ZERO)));
+    let node = TestNode::start_in(dir.path(), hurried);
     let api = Api {
         basin: api.basin.clone(),
         ..Api::at(node.addr)

@@ -4,7 +4,7 @@ use millrace_testkit::wait::eventually;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use millrace_server_node::config::{FinalizeAfter, Settings};
+use millrace_server_node::config::Settings;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -305,17 +305,6 @@ async fn imports_count_against_the_stream_limit() {
     begin(&api, "t", 0, None)
         .await
         .expect_error(403, "quota_exhausted");
-}
-
-#[tokio::test]
-async fn below_version_3_an_import_is_refused_with_the_remedy() {
-    let node = TestNode::start(|settings| settings.finalize_after = Some(FinalizeAfter(None)));
-    let api = Api::on(&node).await;
-    assert_eq!(api.get("/import").await.json(), json!({"imports_enabled": false}));
-    let refused = begin(&api, "s", 0, None)
-        .await
-        .expect_error(501, "not_implemented");
-    assert!(refused.json().to_string().contains("upgrade finalize"));
 }
 
 #[tokio::test]

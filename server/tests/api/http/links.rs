@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use millrace_server_node::config::FinalizeAfter;
 use millrace_testkit::http_client;
 use millrace_testkit::wait::eventually;
 use reqwest::{Method, Response};
@@ -195,16 +194,13 @@ async fn the_expiry_is_checked_and_the_url_follows_the_request() {
 }
 
 #[tokio::test]
-async fn links_need_version_3_and_can_be_disabled() {
-    let old = TestNode::start(|settings| settings.finalize_after = Some(FinalizeAfter(None)));
+async fn links_can_be_disabled() {
     let (disabled, enabled) = (node(|settings| settings.read_links = Some(false)), node(|_| {}));
-    for node in [&old, &disabled] {
-        let made = operator_of(node)
-            .await
-            .post("/streams/s/read-links", json!({}))
-            .await;
-        made.expect_error(501, "not_implemented");
-    }
+    let made = operator_of(&disabled)
+        .await
+        .post("/streams/s/read-links", json!({}))
+        .await;
+    made.expect_error(501, "not_implemented");
     // Both have the same root token.
     let url = link(&operator_of(&enabled).await, "/streams/s/records", Value::Null).await;
     get(&url.replace(&enabled.url(), &disabled.url()))
@@ -302,20 +298,4 @@ async fn a_decoded_slash_is_explained_and_the_root_leads_a_browser_to_the_consol
         .header("accept", "text/html,*/*")
         .send();
     assert_eq!(page.await.unwrap().url().path(), "/console/");
-}
-
-#[tokio::test]
-async fn event_ids_have_no_tag_until_every_node_can_parse_it() {
-    let old = TestNode::start(|settings| {
-        settings.finalize_after = Some(FinalizeAfter(None));
-        settings.basin_domain = Some("localhost".into());
-    });
-    let api = Api::on(&old).await;
-    let records = api.stream().await;
-    api.append(&records, &["a"]).await;
-    let request = http_client::new()
-        .get(format!("{}{records}?seq_num=0&count=1", api.base))
-        .header("accept", "text/event-stream")
-        .header("host", format!("{}.localhost", api.basin));
-    assert!(rest(request.send().await.unwrap()).await.contains("id: 0,1,9\n"));
 }

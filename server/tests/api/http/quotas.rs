@@ -3,7 +3,6 @@
 use millrace_testkit::wait::eventually;
 
 use futures::future::join_all;
-use millrace_server_node::config::FinalizeAfter;
 use reqwest::Method;
 use serde_json::json;
 
@@ -13,29 +12,26 @@ use crate::http::limits::node;
 use crate::http::support::{Api, Reply, Session, TestNode, input, unique};
 
 #[tokio::test]
-async fn the_first_writers_of_a_stream_are_one_stream_at_every_cluster_version() {
+async fn the_first_writers_of_a_stream_are_one_stream() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "[basins.'*']\nstreams = 2").unwrap();
-    for finalize_after in [None, Some(FinalizeAfter(None))] {
-        let node = TestNode::start(|settings| {
-            settings.limits = Some(file.path().to_owned());
-            settings.finalize_after = finalize_after;
-        });
-        let api = Api::at(node.addr);
-        let basin = json!({"basin": api.basin, "config": {"create_stream_on_append": true}});
-        api.post("/basins", basin).await.expect(201);
-        join_all((0..8).map(|_| api.append("/streams/first/records", &["x"]))).await;
-        api.post("/streams", json!({"stream": "first"})).await.expect(409);
-        let creating = (0..8).map(|n| api.post("/streams", json!({"stream": format!("s{n}")})));
-        let mut statuses: Vec<_> = join_all(creating)
-            .await
-            .iter()
-            .map(|it| it.status.as_u16())
-            .collect();
-        statuses.sort_unstable();
-        assert_eq!(statuses, [201, 403, 403, 403, 403, 403, 403, 403]);
-        api.put("/streams/first", json!({})).await.expect(200);
-    }
+    let node = TestNode::start(|settings| {
+        settings.limits = Some(file.path().to_owned());
+    });
+    let api = Api::at(node.addr);
+    let basin = json!({"basin": api.basin, "config": {"create_stream_on_append": true}});
+    api.post("/basins", basin).await.expect(201);
+    join_all((0..8).map(|_| api.append("/streams/first/records", &["x"]))).await;
+    api.post("/streams", json!({"stream": "first"})).await.expect(409);
+    let creating = (0..8).map(|n| api.post("/streams", json!({"stream": format!("s{n}")})));
+    let mut statuses: Vec<_> = join_all(creating)
+        .await
+        .iter()
+        .map(|it| it.status.as_u16())
+        .collect();
+    statuses.sort_unstable();
+    assert_eq!(statuses, [201, 403, 403, 403, 403, 403, 403, 403]);
+    api.put("/streams/first", json!({})).await.expect(200);
 }
 
 #[tokio::test]

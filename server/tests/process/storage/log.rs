@@ -15,10 +15,10 @@ pub fn patient(dir: &Path) -> Node {
     node
 }
 
-/// The same with a file for each chunk, as in a bucket: it stays at cluster version 1.
+/// The same with a file for each chunk, as in a bucket.
 fn without_log(dir: &Path) -> Node {
     let mut node = patient(dir);
-    node.args.extend(["--finalize-after", "never"].map(Into::into));
+    node.store += "?shape=0,0";
     node
 }
 

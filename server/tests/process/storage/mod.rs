@@ -31,7 +31,8 @@ fn hasty(dir: &Path) -> Node {
 }
 
 fn store_dir(node: &Node) -> PathBuf {
-    node.store.strip_prefix("file://").expect("a directory").into()
+    let path = node.store.strip_prefix("file://").expect("a directory");
+    path.split_once('?').map_or(path, |(path, _)| path).into()
 }
 
 async fn append(server: &Server, streams: usize) -> Result<()> {

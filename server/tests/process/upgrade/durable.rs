@@ -3,10 +3,9 @@
 use std::fmt::Write;
 
 use futures::StreamExt;
-use millrace_client::{AppendSessionOptions, Batch, Client, Record, WatchUpdate};
+use millrace_client::{Client, WatchUpdate};
 use millrace_metadata::version::{Feature, VERSION_MAX};
 use millrace_testkit::http_client;
-use reqwest::Method;
 
 use crate::support::{Node, Scratch, Server, millrace, run};
 use crate::upgrade::backup::program_of;
@@ -20,9 +19,6 @@ const STREAM: &str = "log/3";
 
 /// Finalizes the upgrade through this node, and checks what versions 4 to 6 add before and after.
 pub async fn assert_finalizes(node: &Running) {
-    if !node.meta.version().unwrap().has(Feature::DurableStreams) {
-        assert_refused(node).await;
-    }
     let client = Client::builder()
         .endpoints([&node.url])
         .request_timeout(PATIENCE)
@@ -30,14 +26,7 @@ pub async fn assert_finalizes(node: &Running) {
         .unwrap();
     let watch = client.basin(BASIN).unwrap().stream("watch").unwrap();
     // A watch from before the finalization goes on after it.
-    let has_watches = node.meta.version().unwrap().has(Feature::Watches);
-    match watch.create_watch(STREAM, Default::default()).await {
-        Ok(_) => assert!(has_watches),
-        Err(refused) => assert!(
-            !has_watches && refused.to_string().contains("needs version 5"),
-            "{refused}"
-        ),
-    }
+    watch.create_watch(STREAM, Default::default()).await.unwrap();
     let queue = client.basin(BASIN).unwrap().queue("queue").unwrap();
     let has_queues = node.meta.version().unwrap().has(Feature::Queues);
     match queue.create("fork").await {
@@ -50,9 +39,6 @@ pub async fn assert_finalizes(node: &Running) {
     assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
     if !has_queues {
         queue.create("fork").await.unwrap();
-    }
-    if !has_watches {
-        watch.create_watch(STREAM, Default::default()).await.unwrap();
     }
     let mut updates = watch.follow_watch();
     let mut next = async || {
@@ -87,35 +73,6 @@ pub async fn assert_finalizes(node: &Running) {
     let job = queue.claim(Default::default()).await.unwrap().unwrap();
     assert_eq!((job.records.len(), &job.records[0].body[..]), (1, &b"!"[..]));
     while !matches!(next().await, WatchUpdate::Stream(it) if it.closed && it.tail == 201) {}
-}
-
-async fn assert_refused(node: &Running) {
-    let mut reasons = Vec::new();
-    for method in [Method::GET, Method::PUT, Method::POST, Method::DELETE] {
-        let request = http_client::new().request(method, url(node, STREAM));
-        let response = request.header("stream-closed", "true").send().await.unwrap();
-        assert_eq!(response.status(), 501);
-        reasons.push(response.text().await.unwrap());
-    }
-    let builder = Client::builder().endpoints([&node.url]).request_timeout(PATIENCE);
-    let stream = builder
-        .build()
-        .unwrap()
-        .basin(BASIN)
-        .unwrap()
-        .stream(STREAM)
-        .unwrap();
-    let close = || Batch::new([Record::new("").header("", "close")]).unwrap();
-    reasons.push(stream.append(close()).await.unwrap_err().to_string());
-    let session = stream.append_session(AppendSessionOptions::default()).unwrap();
-    let ticket = session.submit(close()).await.unwrap();
-    reasons.push(ticket.await.unwrap_err().to_string());
-    for why in reasons {
-        assert!(
-            why.contains("needs version 4") && why.contains("finalize"),
-            "{why}"
-        );
-    }
 }
 
 fn url(node: &Running, stream: &str) -> String {

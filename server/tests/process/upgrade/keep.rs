@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::{join, try_join_all};
+use millrace_server_node::config::Settings;
 use millrace_testkit::{http_client, releases};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -21,7 +22,7 @@ use crate::upgrade::shown::everything;
 pub const MEMBERS: [&str; 3] = ["127.0.0.1:21001", "127.0.0.1:21002", "127.0.0.1:21003"];
 pub const CLUSTER: &str = "kept";
 /// The disks of all three.
-pub const ZONES: &str = "disk://1,disk://2,disk://3";
+const ZONES: &str = "disk://1,disk://2,disk://3";
 
 /// Records move on into segments at once, and segments into manifests soon; what is dead and what is deleted stays.
 const HASTY: [&str; 12] = [
@@ -138,6 +139,24 @@ async fn keep_a_store() -> Result<()> {
     let shown = everything(server.url()).await;
     server.kill().await?;
     keep("store", &dir, &shown)
+}
+
+/// The settings with which this release opens a member of a kept cluster in `dir`.
+pub fn member_settings(dir: &Path, number: usize) -> Settings {
+    Settings {
+        node_id: Some(number as u64),
+        http_addr: Some(([127, 0, 0, 1], 0).into()),
+        cluster: Some(CLUSTER.into()),
+        peers: Some(format!("1={},2={},3={}", MEMBERS[0], MEMBERS[1], MEMBERS[2])),
+        cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
+        channels_in_use_min: Some(1000),
+        cluster_plain: Some(true),
+        election_timeout: Some(Duration::from_secs(1)),
+        express: Some(ZONES.into()),
+        store: Some(format!("file://{}", dir.join("store").display())),
+        data_dir: Some(dir.join(format!("node-{number}"))),
+        ..Settings::default()
+    }
 }
 
 /// A member of the cluster that is kept. All have a store for streams of class Standard, and their disks are the zones of the

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use millrace_metadata::version::VERSION_MAX;
+use millrace_metadata::command::StateChecksum;
+use millrace_metadata::version::{Feature, VERSION_MIN, VERSION_PREVIOUS, Version};
+use millrace_raft::group::Meta;
+use millrace_raft::store::sums::Sum;
 use millrace_server_node::config::Settings;
 use millrace_testkit::collector::Collector;
 use millrace_testkit::releases::{self, Release};
@@ -11,7 +14,7 @@ use millrace_testkit::wait::eventually;
 
 use crate::upgrade::backup::millrace;
 use crate::upgrade::durable::assert_finalizes;
-use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
+use crate::upgrade::keep::{CLUSTER, MEMBERS, member_settings};
 use crate::upgrade::life::Life;
 use crate::upgrade::opened::{Kept, Running, unpack, verify};
 use crate::upgrade::sent::Tap;
@@ -19,7 +22,7 @@ use crate::upgrade::shown::everything;
 use crate::upgrade::then::Then;
 
 /// What nodes have said when they have done everything that they do for each other.
-const SAID: [&str; 20] = [
+const SAID: [&str; 22] = [
     "millrace.raft.v1.AppendRequest.entries",
     "millrace.raft.v1.VoteRequest.vote",
     "millrace.raft.v1.ReadIndexResponse.index",
@@ -28,6 +31,7 @@ const SAID: [&str; 20] = [
     "millrace.raft.v1.Command.register_node",
     "millrace.raft.v1.Command.create_stream",
     "millrace.raft.v1.Command.activate_stream",
+    "millrace.raft.v1.Command.deactivate_streams",
     "millrace.raft.v1.Command.commit_flush",
     "millrace.raft.v1.Command.commit_merge",
     "millrace.raft.v1.Command.pack_chain",
@@ -38,6 +42,7 @@ const SAID: [&str; 20] = [
     "millrace.peer.v1.Read.seq_num",
     "millrace.peer.v1.Position.seq_num",
     "millrace.zone.v1.CreateRequest.piece",
+    "millrace.zone.v1.WriteRequest.delete",
     "millrace.cache.v1.PagesRequest.object",
     "s2.v1.AppendInput.records",
 ];
@@ -53,25 +58,13 @@ struct Members {
 }
 
 impl Members {
-    async fn open(release: &Release, tap: Tap) -> Self {
-        let (dir, kept) = unpack(release, "cluster");
+    async fn open(release: &Release, archive: &str, tap: Tap) -> Self {
+        let (dir, kept) = unpack(release, archive);
         let world = kept.world(tap.clone());
         let collector = Collector::start();
-        let peers = MEMBERS.iter().enumerate();
-        let peers: Vec<_> = peers.map(|(n, address)| format!("{}={address}", n + 1)).collect();
-        let member = |number: usize| Settings {
-            node_id: Some(number as u64),
-            cluster: Some(CLUSTER.into()),
-            peers: Some(peers.join(",")),
-            cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
-            channels_in_use_min: Some(1000),
-            cluster_plain: Some(true),
-            election_timeout: Some(Duration::from_secs(1)),
-            express: Some(ZONES.into()),
+        let member = |number| Settings {
             // They share their caches.
             zone: Some("one".into()),
-            store: Some(format!("file://{}", dir.path().join("store").display())),
-            data_dir: Some(dir.path().join(format!("node-{number}"))),
             flush_interval: Some(Duration::from_millis(150)),
             housekeeping_interval: Some(Duration::from_millis(300)),
             reader_grace: Some(Duration::from_millis(300)),
@@ -79,7 +72,7 @@ impl Members {
             chain_rows: Some(4),
             otlp: Some(collector.url()),
             trace_ratio: Some(1.0),
-            ..Settings::default()
+            ..member_settings(dir.path(), number)
         };
         let starts = (1..=MEMBERS.len()).map(|number| Running::start(member(number), &world));
         Self {
@@ -128,19 +121,12 @@ impl Members {
         assert!(checked["objects"].as_u64() > Some(0), "{checked}");
     }
 
-    /// Works until the nodes have sent every message in [`SAID`], and have deactivated a stream and deleted an object.
-    async fn send_every_message(&self, version: u32) {
-        let deactivation = match version {
-            ..3 => "millrace.raft.v1.Command.deactivate_stream",
-            _ => "millrace.raft.v1.Command.deactivate_streams",
-        };
-        let deletion = match version {
-            ..5 => "millrace.zone.v1.DeleteRequest.key",
-            _ => "millrace.zone.v1.WriteRequest.delete",
-        };
-        let trim = match version {
-            ..6 => "millrace.raft.v1.Command.drop_segments",
-            _ => "millrace.raft.v1.Command.drop_trimmed_segments",
+    /// Works until the nodes have sent every message in [`SAID`].
+    async fn send_every_message(&self, version: Version) {
+        let trim = if version.has(Feature::BatchedTrims) {
+            "millrace.raft.v1.Command.drop_trimmed_segments"
+        } else {
+            "millrace.raft.v1.Command.drop_segments"
         };
         let life = Life::new(self.urls(), "afterwards");
         life.begin().await.expect("a life as before");
@@ -151,10 +137,24 @@ impl Members {
             everything(&self.running[0].url).await;
             let unsaid: Vec<_> = SAID
                 .into_iter()
-                .chain([deactivation, deletion, trim])
+                .chain([trim])
                 .filter(|said| !self.tap.has_heard(said))
                 .collect();
             if unsaid.is_empty() { Ok(()) } else { Err(unsaid) }
+        })
+        .await;
+    }
+
+    async fn assert_replicas_agree(&self) {
+        let metas = || self.running.iter().map(|node| &node.meta);
+        let compared = eventually("the leader has a checksum", async || {
+            let compared = join_all(metas().map(Meta::compare_snapshots)).await;
+            compared.into_iter().find_map(Result::ok)
+        });
+        let StateChecksum { index, checksum } = compared.await;
+        let agrees = |(at, sum)| at == index && matches!(sum, Sum::Done(own) if own == checksum);
+        eventually("every replica has the same", async || {
+            metas().all(|meta| meta.state_sums().into_iter().any(agrees))
         })
         .await;
     }
@@ -166,39 +166,43 @@ impl Members {
     }
 }
 
-async fn assert_opens_and_sends_only_known_fields(release: &Release) {
-    eprintln!("release {}", release.name);
-    let members = Members::open(release, Tap::of(release)).await;
-    members.assert_whole_and_append().await;
-    members.back_up().await;
-    members.send_every_message(release.version).await;
-    members.stop().await.assert_known();
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clusters_of_earlier_releases_open_whole_and_send_only_known_fields() {
-    for release in releases::all().iter().filter(|it| it.version < 3) {
-        assert_opens_and_sends_only_known_fields(release).await;
+async fn clusters_of_earlier_releases_open_whole() {
+    for release in releases::all()
+        .iter()
+        .filter(|it| it.version < VERSION_PREVIOUS.0)
+    {
+        eprintln!("release {}", release.name);
+        let members = Members::open(release, "cluster", Tap::default()).await;
+        members.assert_whole_and_append().await;
+        members.back_up().await;
+        members.stop().await;
     }
 }
 
+/// `first-version` was written like `cluster`, but with `finalize-after = "never"`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clusters_since_version_3_open_whole_and_send_only_known_fields() {
-    for release in releases::since(3) {
-        assert_opens_and_sends_only_known_fields(&release).await;
+async fn clusters_of_the_previous_release_open_whole_and_send_only_known_fields() {
+    let release = releases::previous();
+    for (archive, version) in [("cluster", VERSION_PREVIOUS), ("first-version", VERSION_MIN)] {
+        let members = Members::open(&release, archive, Tap::of(&release)).await;
+        members.assert_whole_and_append().await;
+        members.back_up().await;
+        members.send_every_message(version).await;
+        assert_eq!(members.running[0].meta.version().unwrap(), version);
+        members.stop().await.assert_known();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_an_earlier_release_goes_on_when_its_upgrade_is_finalised() {
-    for release in releases::all().iter().filter(|it| it.version < VERSION_MAX.0) {
+    for release in &releases::all() {
         // What they send after finalizing is not for the earlier release.
-        let members = Members::open(release, Tap::default()).await;
+        let members = Members::open(release, "cluster", Tap::default()).await;
         assert_finalizes(&members.running[1]).await;
         let life = Life::new(members.urls(), "flushed");
         life.go_on(3, Duration::ZERO).await.expect("appends go on");
-        let compared = members.running[2].meta.compare_state().await;
-        compared.expect("the states of all members are the same");
+        members.assert_replicas_agree().await;
         members.stop().await;
     }
 }

@@ -14,4 +14,5 @@ mod restore;
 mod secrets;
 mod sent;
 mod shown;
+mod start;
 mod then;

@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release that moves a stream's records through the metadata, while a stream moves.
+//! A rolling upgrade and rollback of a cluster that the previous release has left at version 1, while a stream moves.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use millrace_jepsen::live::moves::{keep_moving, move_one};
 use millrace_jepsen::live::network::Network;
 use millrace_jepsen::live::process::TIMEOUT;
 use millrace_jepsen::live::programs::Release;
-use millrace_jepsen::live::upgrade::{finalize, restart_as};
-use millrace_metadata::version::VERSION_MAX;
+use millrace_jepsen::live::upgrade::{finalize, restart_as, version};
+use millrace_metadata::version::{VERSION_MAX, VERSION_MIN};
+use millrace_testkit::releases;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::time::{sleep, timeout};
@@ -22,7 +23,6 @@ use tokio::time::{sleep, timeout};
 use crate::support::{Scratch, program};
 use crate::upgrade::backup::program_of;
 
-const RELEASE: &str = "1a52e65";
 /// Moves that have to succeed after each step of the upgrade.
 const MOVES: u64 = 3;
 const WINDOW: u64 = 8;
@@ -65,11 +65,11 @@ async fn moving(operator: &Operator, rng: &mut SmallRng, step: impl Future<Outpu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the programs of earlier releases, which dev/scripts/release.sh builds"]
-async fn a_session_does_not_notice_moves_before_during_and_after_a_rolling_upgrade() {
+async fn a_session_does_not_notice_an_upgrade_from_version_1_or_its_rollback() {
     let scratch = Scratch::new("upgrade-moves").unwrap();
     let plan = Plan {
         program: program().into(),
-        also: Some(program_of(RELEASE).await),
+        also: Some(program_of(&releases::previous().name).await),
         dir: scratch.path().join("cluster"),
         nodes: 3,
         election_timeout: Duration::from_secs(1),
@@ -77,7 +77,7 @@ async fn a_session_does_not_notice_moves_before_during_and_after_a_rolling_upgra
         zones: None,
         clocks: false,
         channels: 1,
-        further: Vec::new(),
+        further: vec!["--finalize-after=never".into()],
     };
     let cluster = Cluster::start(plan, Network::loopback("no link is cut"), TIMEOUT);
     let mut cluster = cluster.await.unwrap();
@@ -92,12 +92,14 @@ async fn a_session_does_not_notice_moves_before_during_and_after_a_rolling_upgra
     let (operator, stop) = (Operator::of(&cluster), Cell::new(false));
     let upgrade = async {
         let mut rng = SmallRng::seed_from_u64(1);
-        moving(&operator, &mut rng, async {}).await;
-        for node in 0..3 {
-            let restart = async { restart_as(&mut cluster, node, Release::Later).await.unwrap() };
-            moving(&operator, &mut rng, restart).await;
+        assert_eq!(version(&cluster).await.unwrap(), 1);
+        for release in [Release::Later, Release::Earlier, Release::Later] {
+            for node in 0..3 {
+                let restart = async { restart_as(&mut cluster, node, release).await.unwrap() };
+                moving(&operator, &mut rng, restart).await;
+                assert_eq!(version(&cluster).await.unwrap(), u64::from(VERSION_MIN.0));
+            }
         }
-        // From here on the metadata refuses moves with records, so those that succeed are speculative.
         let raise = async { assert_eq!(finalize(&mut cluster).await.unwrap(), u64::from(VERSION_MAX.0)) };
         moving(&operator, &mut rng, raise).await;
         stop.set(true);

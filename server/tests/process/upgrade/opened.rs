@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use millrace_metadata::version::VERSION_MIN;
 use millrace_raft::group::Meta;
+use millrace_server_base::env::Env;
 use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::{Ended, Node};
 use millrace_server_stores::express::ExpressZones;
@@ -41,13 +43,17 @@ pub struct Running {
 
 impl Running {
     pub async fn start(settings: Settings, world: &Then) -> Self {
+        Self::start_in(settings, world.env()).await
+    }
+
+    pub async fn start_in(settings: Settings, env: Env) -> Self {
         let settings = Settings {
             http_addr: settings.http_addr.or(Some(([127, 0, 0, 1], 0).into())),
             deletion_grace: Some(GRACE),
             ..settings
         };
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
-        let node = Node::start(config, world.env()).await.expect("the node starts");
+        let node = Node::start(config, env).await.expect("the node starts");
         let (url, meta) = (format!("http://{}", node.http_addr()), node.meta().clone());
         let express = node.express().cloned();
         let (stop, stopped) = oneshot::channel();
@@ -212,8 +218,8 @@ pub async fn assert_usable(node: &Running, release: &Release) {
     Life::append_to_kept([node.url.as_str()]).await;
     assert_eq!(
         node.meta.version().unwrap().0,
-        release.version,
-        "it can still be rolled back"
+        release.version.max(VERSION_MIN.0),
+        "it is not finalized"
     );
 }
 
@@ -249,34 +255,17 @@ async fn stores_with_the_metadata_of_earlier_releases_open_whole() {
     }
 }
 
-/// The first release lets everybody in, so a node that may be its own again does not promise otherwise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_are_asked_for_when_there_is_no_way_back() {
-    for release in releases::all().iter().filter(|release| release.name == "030deb2") {
-        let (dir, kept) = unpack(release, "node");
-        let world = kept.world(Tap::default());
-        let settings = |auth| Settings {
-            data_dir: Some(dir.path().join("one")),
-            http_addr: Some(([127, 0, 0, 1], 0).into()),
-            auth: Some(auth),
-            ..Settings::default()
-        };
-        let config = NodeConfig::resolve(settings(AuthMode::Tokens)).expect("a valid configuration");
-        let refused = Node::start(config, world.env()).await.err().expect("no start");
-        let why = refused.to_string();
-        assert!(
-            why.contains("requires cluster version 2") && why.contains("finalize"),
-            "{why}"
-        );
-
-        let node = Running::start(settings(AuthMode::None), &world).await;
-        node.meta.finalize().await.expect("the upgrade is finalised");
-        node.stop().await;
-        let node = Running::start(settings(AuthMode::Tokens), &world).await;
-        let answer = http_client::get(format!("{}/v1/basins", node.url)).await.unwrap();
-        assert_eq!(answer.status(), 401);
-        node.stop().await;
-    }
+async fn data_from_before_access_tokens_can_require_them_at_its_first_start() {
+    let (dir, kept) = unpack(&releases::named("030deb2"), "node");
+    let settings = Settings {
+        auth: Some(AuthMode::Tokens),
+        ..node_in(dir.path())
+    };
+    let node = Running::start(settings, &kept.world(Tap::default())).await;
+    let answer = http_client::get(format!("{}/v1/basins", node.url)).await.unwrap();
+    assert_eq!(answer.status(), 401);
+    node.stop().await;
 }
 
 fn archives_below(dir: &Path) -> Vec<PathBuf> {
@@ -312,21 +301,23 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
         let dir = tempfile::tempdir().unwrap();
         releases::unpack(&archive, dir.path());
         let kept = Kept::read(&archive.with_extension("").with_extension("json")).without_deleting_streams();
+        let name = archive.with_extension("").with_extension("");
+        let version = releases::named(name.file_name().unwrap().to_str().unwrap()).version;
         let durable = async |node: &Running| {
-            if node.meta.version().unwrap().0 >= 4 {
+            if version >= 4 {
                 let offset = std::fs::read_to_string(archive.with_extension("").with_extension("offset"));
                 super::kept_durable::assert_present(&node.url, offset.ok()).await;
             }
-            if node.meta.version().unwrap().0 >= 5 {
+            if version >= 5 {
                 super::kept_durable::assert_watch_works(&node.url, "runs/new").await;
             }
-            if node.meta.version().unwrap().0 >= 6 {
+            if version >= 6 {
                 super::kept_durable::assert_queue_continues(&node.url).await;
             }
         };
         let besides = async |node: &Running| {
             durable(node).await;
-            if node.meta.version().unwrap().0 >= 2 {
+            if version >= 2 {
                 secrets::assert_present(node).await;
             }
         };

@@ -3,13 +3,13 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use millrace_metadata::version::VERSION_MIN;
 use millrace_server_base::env::{BoxedIo, Env, Listener, Network};
 use millrace_server_maintenance::replace_alone::is_replaced;
-use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::config::NodeConfig;
 use millrace_server_node::node::recover::Accepted;
 use millrace_server_node::node::{Node, recover};
 use millrace_server_stores::location::Location;
@@ -17,7 +17,7 @@ use millrace_server_stores::relocate::Relocation;
 use millrace_testkit::releases::{self, Release};
 use millrace_testkit::wait::eventually;
 
-use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
+use crate::upgrade::keep::member_settings;
 use crate::upgrade::life::Life;
 use crate::upgrade::opened::{Running, unpack};
 use crate::upgrade::sent::Tap;
@@ -36,24 +36,11 @@ impl Network for Nobody {
     }
 }
 
-async fn recover_from_the_first_node(release: &Release) {
-    let (dir, kept) = unpack(release, "cluster");
+async fn recover_from_the_first_node(release: &Release, archive: &str) {
+    let (dir, kept) = unpack(release, archive);
     let world = kept.world(Tap::default());
     let url = |name: &str| format!("file://{}", dir.path().join(name).display());
-    let member = |number: usize| Settings {
-        node_id: Some(number as u64),
-        http_addr: Some(([127, 0, 0, 1], 0).into()),
-        cluster: Some(CLUSTER.into()),
-        peers: Some(format!("1={},2={},3={}", MEMBERS[0], MEMBERS[1], MEMBERS[2])),
-        cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
-        channels_in_use_min: Some(1000),
-        cluster_plain: Some(true),
-        election_timeout: Some(Duration::from_secs(1)),
-        express: Some(ZONES.into()),
-        store: Some(url("store")),
-        data_dir: Some(dir.path().join(format!("node-{number}"))),
-        ..Settings::default()
-    };
+    let member = |number| member_settings(dir.path(), number);
     let config = |number| NodeConfig::resolve(member(number)).expect("a valid configuration");
     let alone = Env {
         network: Arc::new(Nobody),
@@ -77,7 +64,11 @@ async fn recover_from_the_first_node(release: &Release) {
 
     let node = Running::start(member(1), &world).await;
     let version = node.meta.version().unwrap();
-    assert_eq!(version.0, release.version, "a recovery does not finalize");
+    assert_eq!(
+        version.0,
+        release.version.max(VERSION_MIN.0),
+        "a recovery does not finalize"
+    );
     node.meta.finalize().await.unwrap();
     // Not the command: it would dial the recorded address, which only this test's network translates.
     let express = node.express.as_ref().expect("the cluster has zones");
@@ -97,5 +88,15 @@ async fn recover_from_the_first_node(release: &Release) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_of_an_earlier_release_recovers_everything_from_the_store_and_its_own_disk() {
-    join_all(releases::all().iter().map(recover_from_the_first_node)).await;
+    join_all(
+        releases::all()
+            .iter()
+            .map(|it| recover_from_the_first_node(it, "cluster")),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_keeps_records_that_a_move_left_only_in_the_metadata() {
+    recover_from_the_first_node(&releases::named("1a52e65"), "moved").await;
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use millrace_metadata::version::{Feature, Version};
+use millrace_metadata::version::{VERSION_MIN, Version};
 use millrace_server_backup::archive::Archive;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::Node;
@@ -24,13 +24,7 @@ pub async fn assert_restores(dir: &Path, kept: &Kept, besides: impl AsyncFn(&Run
     let store = env.stores.open_backup(&url(dir, "backup"), Use::ReadOnly);
     let archive = Archive::new(store.unwrap(), &env);
     let manifest = archive.choose(None).await.unwrap();
-    for (metadata, version) in [
-        (MetadataMode::Disk, manifest.version),
-        (
-            MetadataMode::Store,
-            manifest.version.max(Feature::BucketMetadata.since()),
-        ),
-    ] {
+    for metadata in [MetadataMode::Disk, MetadataMode::Store] {
         let settings = Settings {
             metadata: Some(metadata),
             data_dir: (metadata == MetadataMode::Disk).then(|| dir.join("restored")),
@@ -50,7 +44,7 @@ pub async fn assert_restores(dir: &Path, kept: &Kept, besides: impl AsyncFn(&Run
         let config = NodeConfig::resolve(settings.clone()).unwrap();
         restore(&config, &env, request).await.unwrap();
         let check = async |node: &Running| {
-            assert_eq!(node.meta.version().unwrap(), version);
+            assert_eq!(node.meta.version().unwrap(), manifest.version.max(VERSION_MIN));
             besides(node).await;
         };
         assert_opens(settings, kept, check).await;
@@ -85,6 +79,6 @@ async fn a_restored_cell_shows_everything_and_keeps_its_cluster_version() {
         original.backups().create(&target).await.unwrap();
         original.run(async {}).await;
         let version = assert_restores(dir.path(), &kept, async |_| ()).await;
-        assert_eq!(version.0, release.version, "{}", release.name);
+        assert_eq!(version.0, release.version.max(VERSION_MIN.0), "{}", release.name);
     }
 }

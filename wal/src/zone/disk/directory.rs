@@ -23,10 +23,10 @@ use rand::rngs::OsRng;
 use rustix::fs::statfs;
 use rustix::io::Errno;
 
+use super::DiskOptions;
 use super::file::{LogFile, allocate, erase, fill_with_zeros};
 use super::format::{BLOCK, FileHead, encode_file_head};
 use super::manifest::{self, Manifest, Recorded};
-use super::{DiskOptions, LogSettings};
 
 const LOCK: &str = "lock";
 /// The most files that are kept for use again.
@@ -49,7 +49,8 @@ pub(super) struct Directory {
     _lock: Option<File>,
     /// `None` if it is only read.
     manifest: Option<Mutex<Manifest>>,
-    settings: LogSettings,
+    #[cfg(test)]
+    unsalted: bool,
     /// Size of a new file, unless it has to be longer.
     file_bytes: u64,
     /// Size that all files may have together.
@@ -154,7 +155,8 @@ impl Directory {
             handle,
             _lock: lock,
             manifest,
-            settings: options.log.clone(),
+            #[cfg(test)]
+            unsalted: options.log.unsalted,
             file_bytes: options.file_bytes,
             bytes_max: options.bytes_max,
             stock: Mutex::new(Stock {
@@ -259,11 +261,9 @@ impl Directory {
     fn put_to_use(&self, from: u64, written: bool, number: u64) -> io::Result<LogFile> {
         let old = self.file_path(from, free_name(written));
         let file = OpenOptions::new().read(true).write(true).open(&old)?;
-        let salt = if self.settings.is_salted() {
-            OsRng.try_next_u64().map_err(io::Error::other)?.max(1)
-        } else {
-            0
-        };
+        let salt = OsRng.try_next_u64().map_err(io::Error::other)?.max(1);
+        #[cfg(test)]
+        let salt = if self.unsalted { 0 } else { salt };
         file.write_all_at(&encode_file_head(FileHead { file: number, salt }), 0)?;
         file.sync_data()?;
         let log = self.file_path(number, "log");

@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use millrace_metadata::command::{CloseChannel, ReopenChannel};
-use millrace_metadata::version::{Feature, Version};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use tokio::task::JoinSet;
@@ -58,10 +57,9 @@ pub struct Balancer {
     pub looks_every: Duration,
 }
 
-/// One term at one cluster version.
+/// One term.
 struct Leading {
     term: u64,
-    version: Version,
     planner: Planner,
 }
 
@@ -92,23 +90,16 @@ impl Balancer {
             }
             // An error: the metadata cannot be read, which ends the node.
             let view = self.control.view(&mut first_seen, self.looks_every);
-            let (Ok(Some((term, view))), Ok(version)) = (view, self.meta.version()) else {
+            let Ok(Some((term, view))) = view else {
                 continue;
             };
-            if !version.has(Feature::StreamMoves) {
-                continue;
-            }
-            let (now, is_elastic) = (Instant::now(), version.has(Feature::ChannelRetirement));
-            if leading
-                .take_if(|it| (it.term, it.version) != (term, version))
-                .is_some()
-            {
+            let now = Instant::now();
+            if leading.take_if(|it| it.term != term).is_some() {
                 moving.shutdown().await;
             }
             let leading = leading.get_or_insert_with(|| Leading {
                 term,
-                version,
-                planner: Planner::new(self.config, pace, is_elastic, &view, now),
+                planner: Planner::new(self.config, pace, &view, now),
             });
             let Decision {
                 spare,
@@ -131,12 +122,9 @@ impl Balancer {
                     now,
                 )
             };
-            if is_elastic {
-                self.control.publish_spare(term, &spare);
-            }
+            self.control.publish_spare(term, &spare);
             if !transfers.is_empty() {
-                let at_once = if is_elastic { MOVES_MAX } else { 1 };
-                moving.spawn(self.clone().transfer_all(term, transfers, at_once));
+                moving.spawn(self.clone().transfer_all(term, transfers));
             }
             for step in steps {
                 if let Err(error) = self.take(&step).await {
@@ -179,13 +167,13 @@ impl Balancer {
     }
 
     /// Returns whether any of them succeeded.
-    async fn transfer_all(self: Arc<Self>, term: u64, transfers: Vec<Transfer>, at_once: usize) -> bool {
+    async fn transfer_all(self: Arc<Self>, term: u64, transfers: Vec<Transfer>) -> bool {
         if let Some(first) = transfers.first() {
             tracing::info!(streams = transfers.len(), why = &*first.why, "load is unbalanced");
         }
         let mut outcomes = stream::iter(transfers)
             .map(|transfer| self.transfer(term, transfer))
-            .buffer_unordered(at_once);
+            .buffer_unordered(MOVES_MAX);
         let (mut succeeded, mut failed) = (0, 0);
         while failed < succeeded + FAILURES_MAX
             && let Some(has_succeeded) = outcomes.next().await

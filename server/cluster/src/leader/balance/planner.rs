@@ -68,9 +68,8 @@ pub struct Planner {
 }
 
 impl Planner {
-    /// `is_elastic`: the cluster's version allows spare and retired channels.
-    pub fn new(config: BalanceConfig, pace: Pace, is_elastic: bool, view: &View, now: Instant) -> Self {
-        let scale = |at| Scale::new(config, pace, is_elastic, &of_class(view, at), now);
+    pub fn new(config: BalanceConfig, pace: Pace, view: &View, now: Instant) -> Self {
+        let scale = |at| Scale::new(config, pace, &of_class(view, at), now);
         Self {
             config,
             pace,

@@ -64,8 +64,6 @@ pub enum Step {
 pub struct Scale {
     config: BalanceConfig,
     pace: Pace,
-    /// Whether the cluster's version allows spare and retired channels.
-    is_elastic: bool,
     in_use: BTreeSet<ChannelId>,
     /// Channels that the load needed in use, channels that it needed at all, and channels that the nodes wanted.
     used: Peak,
@@ -84,11 +82,10 @@ pub struct Scale {
 
 impl Scale {
     /// Continues with the channels that have load, which are those that the last leader used.
-    pub fn new(config: BalanceConfig, pace: Pace, is_elastic: bool, seen: &[Seen], now: Instant) -> Self {
+    pub fn new(config: BalanceConfig, pace: Pace, seen: &[Seen], now: Instant) -> Self {
         Self {
             config,
             pace,
-            is_elastic,
             in_use: open(seen)
                 .filter(|it| it.load() > 0)
                 .map(|it| it.channel)
@@ -124,7 +121,7 @@ impl Scale {
         self.in_use
             .retain(|channel| open(seen).any(|it| it.channel == *channel));
         // Without moves, streams that pile up on one channel would stay there.
-        let least = if self.is_elastic && self.config.mode == Balance::On {
+        let least = if self.config.mode == Balance::On {
             self.config.channels_in_use_min
         } else {
             usize::MAX
@@ -191,7 +188,7 @@ impl Scale {
                 format!("all {} channels are full", class.name()),
             ));
         }
-        if !self.is_elastic || count <= needed?.max(wanted?) {
+        if count <= needed?.max(wanted?) {
             return None;
         }
         if self.config.mode == Balance::Advise {

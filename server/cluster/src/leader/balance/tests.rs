@@ -186,7 +186,7 @@ impl Cell {
             channels: (0..self.channels.len()).map(|at| self.see(at)).collect(),
         };
         let planner = self.planner.take();
-        let mut planner = planner.unwrap_or_else(|| Planner::new(self.config, pace, true, &view, now));
+        let mut planner = planner.unwrap_or_else(|| Planner::new(self.config, pace, &view, now));
         let moved: HashMap<_, _> = self.moved_at.iter().map(|(it, at)| (*it, now - *at)).collect();
         let of = |channel: ChannelId| self.on(channel.0 as usize);
         let decision = planner.look(

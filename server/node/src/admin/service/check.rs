@@ -1,29 +1,19 @@
 //! The node's side of `millrace cluster check`.
 
-use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::store::sums::Sum;
 
 use crate::admin::pb;
 
-/// Earlier releases, as members or as callers, know only the comparison that holds up the log.
-pub(super) async fn compare(
-    meta: &Meta,
-    request: pb::CompareStateRequest,
-) -> Result<pb::CompareStateResponse, MetaError> {
-    let in_background = request.reads_sums && meta.state().version()?.has(Feature::BackgroundChecksums);
-    let computed = if in_background {
-        meta.compare_snapshots().await?
-    } else {
-        meta.compare_state().await?
-    };
+pub(super) async fn compare(meta: &Meta) -> Result<pb::CompareStateResponse, MetaError> {
+    let computed = meta.compare_snapshots().await?;
     Ok(pb::CompareStateResponse {
         index: computed.index,
         checksum: computed.checksum,
         // The state contains the comparison by now.
         compared_at: meta.applied_index(),
-        in_background,
+        in_background: true,
     })
 }
 

@@ -530,10 +530,10 @@ impl admin_server::Admin for AdminService {
 
     async fn compare_state(
         &self,
-        request: Request<pb::CompareStateRequest>,
+        _: Request<pb::CompareStateRequest>,
     ) -> RpcResult<pb::CompareStateResponse> {
         let meta = self.meta()?;
-        let compared = check::compare(&meta, request.into_inner()).await;
+        let compared = check::compare(&meta).await;
         compared.map(Response::new).map_err(status)
     }
 

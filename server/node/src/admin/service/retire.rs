@@ -3,7 +3,6 @@
 use millrace_api::id::ChannelId;
 use millrace_metadata::command::ReopenChannel;
 use millrace_metadata::query::ChannelRecord;
-use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 use millrace_server_cluster::leader::balance::Change;
 use millrace_server_cluster::leader::supply::RetireError;
@@ -26,14 +25,6 @@ pub(super) async fn retire(
     let Some(control) = node.control.as_ref().filter(|_| record.phase.is_open()) else {
         return Ok(());
     };
-    let version = meta.version().map_err(status)?;
-    if !version.has(Feature::ChannelRetirement) {
-        return Err(Status::failed_precondition(format!(
-            "retiring channels requires cluster version {} (the cluster is at version {version}); run \
-             `millrace cluster upgrade` for the next steps",
-            Feature::ChannelRetirement.since()
-        )));
-    }
     let closed = async {
         control
             .retire_channel(&record)

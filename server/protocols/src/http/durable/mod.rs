@@ -128,7 +128,6 @@ async fn dispatch(app: App, parts: Parts, body: Body) -> Result<Response, Failur
     let budget = request
         .call
         .authorize(Some(&request.basin), Some(&request.stream))?;
-    request.call.access.require_durable_streams().await?;
     request.call.access.read_key(&request.parts.headers)?;
     let (access, basin, stream) = (&request.call.access, &request.basin, &request.stream);
     // All but appends are boxed, to keep their future small.

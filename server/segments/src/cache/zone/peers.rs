@@ -9,7 +9,6 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
 use millrace_metadata::error::StoreError;
-use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 use millrace_raft::grpc::GrpcTransport;
 use millrace_raft::network::Peer;
@@ -245,10 +244,6 @@ impl CachePeers for ZonePeers {
     }
 
     fn chunk_keepers(&self, class: StorageClass) -> Arc<[NodeId]> {
-        let version = self.meta.load_full().and_then(|meta| meta.version().ok());
-        if version.is_none_or(|version| !version.has(Feature::PeerChunks)) {
-            return Arc::default();
-        }
         let is_standard = class == StorageClass::Standard;
         self.or_nodes(self.caches.those(|cache| is_standard || cache.express))
     }

@@ -25,7 +25,6 @@ use super::{DELETED_WITH_FORKS, DurableError, Fork, StreamState};
 use crate::audit::{Detail, Subject};
 use crate::operations::expiry::Use;
 use crate::operations::owner::OWNER_TIMEOUT;
-use crate::operations::quotas::StreamLimit;
 use crate::operations::{Frontend, Lookup};
 
 /// Time for another request to finish its creation, before a different one replaces it.
@@ -266,10 +265,7 @@ impl Creation<'_> {
     ) -> Result<CreateDurableStream, ServiceError> {
         let (frontend, Lookup { basin, stream, .. }) = (self.frontend, self.lookup);
         frontend.require_room_for_stream()?;
-        let limit = match frontend.limits.streams_max(basin) {
-            Some(most) => frontend.stream_limit(basin, stream, most).await?,
-            None => StreamLimit::None,
-        };
+        let most = frontend.stream_limit(basin).await?;
         let defaults = frontend.metadata.basin(basin)?.config.default_stream_config;
         let config = StreamConfig {
             retention: defaults.retention.or(Some(RetentionPolicy::Infinite)),
@@ -299,7 +295,7 @@ impl Creation<'_> {
                 fork: None,
                 has_first_append: false,
             },
-            most: limit.for_group(),
+            most,
             replaces,
             start: 0,
             cipher: None,

@@ -29,7 +29,6 @@ use millrace_api::error::ErrorCode;
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::{DeleteStream, Outcome};
 use millrace_metadata::query::{DurableSettings, StreamRecord};
-use millrace_metadata::version::Feature;
 use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
@@ -45,7 +44,6 @@ pub(super) use self::writers::IdleWriters;
 use super::streams::stream_not_found;
 use super::{Frontend, Lookup, change_error};
 use crate::audit::Subject;
-use crate::metadata::needs_feature;
 
 /// Adds the refusals that S2's API has no status for. They store nothing, and their texts name no stream.
 #[derive(Debug, Clone)]
@@ -133,14 +131,6 @@ impl StreamState {
 }
 
 impl Frontend {
-    pub(crate) async fn require_durable_streams(&self) -> Result<(), ServiceError> {
-        if self.metadata.has_feature(Feature::DurableStreams).await? {
-            return Ok(());
-        }
-        let why = needs_feature("the Durable Streams protocol", Feature::DurableStreams);
-        Err(ServiceError::new(ErrorCode::NotImplemented, why))
-    }
-
     pub(crate) async fn durable_state(&self, lookup: Lookup<'_>) -> Result<StreamState, DurableError> {
         let state = self.inspect(lookup).await?.finished()?;
         self.usage.basin_did(lookup.basin, Counter::CheckTail);

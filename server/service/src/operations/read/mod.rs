@@ -22,7 +22,6 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart, Seek};
 use millrace_metadata::query::StreamRecord;
-use millrace_metadata::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitedSession;
 use millrace_server_base::traces::{Span, Trace};
@@ -231,14 +230,6 @@ impl ReadSession {
     /// first needs an event with a position.
     pub fn is_resumable(&self) -> bool {
         self.is_resumable
-    }
-
-    /// Whether every node could resume this session from an event ID with the stream's tag.
-    pub fn may_tag_event_ids(&self) -> bool {
-        self.frontend
-            .meta
-            .version()
-            .is_ok_and(|version| version.has(Feature::TaggedEventIds))
     }
 
     /// Ends the session after this many records.

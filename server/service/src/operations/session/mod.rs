@@ -318,7 +318,6 @@ impl AppendSession {
             ..
         } = &*self.shared;
         frontend.audit.allow(ctx, self.commands, batch, (basin, name))?;
-        frontend.require_known_commands(batch).await?;
         if self.is_json {
             require_json(batch).map_err(|error| {
                 ServiceError::invalid(error.to_string()).with_reason(ErrorReason::NotJson)

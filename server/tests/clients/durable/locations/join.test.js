@@ -59,7 +59,6 @@ test("a cluster joins with the data of an earlier release, and the home serves a
   await member.kill();
   for (const node of member.nodes) node.program = process.env.MILLRACE_BIN;
   await member.start();
-  await expect(join(home, member)).rejects.toThrow(/finalize/);
   await eventually(() => member.command("cluster", "upgrade", "finalize"));
   await join(home, member);
 

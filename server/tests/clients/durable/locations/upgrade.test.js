@@ -1,4 +1,4 @@
-// An account of the first release with locations is upgraded one node at a time, under direct and forwarded load.
+// An account of the previous release is upgraded one node at a time, under direct and forwarded load.
 
 import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { uniqueName } from "../../../browser/support/api.js";

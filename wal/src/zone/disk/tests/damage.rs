@@ -321,7 +321,7 @@ async fn after_a_clean_stop_no_flipped_bit_removed_file_or_hostile_body_loses_an
     let (mut served, mut reported) = (0, 0);
     for seed in seeds {
         let (root, mut rng) = (directory(), SmallRng::seed_from_u64(seed));
-        let options = if seed % 2 == 0 { options() } else { salted() };
+        let options = if seed % 2 == 0 { unsalted() } else { options() };
         let objects = history(root.path(), &options, &mut rng).await;
         let what = format!("seed {seed}");
         assert!(serves_all(copy_of(root.path()).path(), &options, &objects, &what).await);

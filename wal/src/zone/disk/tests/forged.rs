@@ -93,23 +93,21 @@ async fn torn_with_forged_heads(options: DiskOptions, lost_block: usize) {
 
 #[tokio::test]
 async fn the_body_of_a_torn_record_is_not_searched() {
-    torn_with_forged_heads(options(), 1).await;
+    torn_with_forged_heads(unsalted(), 1).await;
 }
 
 #[tokio::test]
 async fn nothing_passes_for_a_record_of_a_salted_file() {
-    torn_with_forged_heads(salted(), 0).await;
+    torn_with_forged_heads(options(), 0).await;
 }
 
 #[tokio::test]
-async fn files_are_salted_only_once_that_is_allowed_and_each_differently() {
-    let (root, options) = (directory(), options());
-    let store = DiskStore::open(root.path(), options.clone()).expect("a store");
-    for n in 0..3 {
+async fn files_after_an_unsalted_one_are_salted_each_differently() {
+    let root = directory();
+    for (n, options) in (0..).zip([unsalted(), options(), options()]) {
+        let store = DiskStore::open(root.path(), options).expect("a store");
         create(&store, &format!("k/{n}"), &body(n, 50_000)).await;
-        options.log.salt_new_files();
     }
-    drop(store);
     let version = |log: PathBuf| std::fs::read(log).expect("a read")[8];
     assert_eq!(
         files(root.path(), "log")

@@ -24,9 +24,9 @@ fn options() -> DiskOptions {
     }
 }
 
-fn salted() -> DiskOptions {
-    let options = options();
-    options.log.salt_new_files();
+fn unsalted() -> DiskOptions {
+    let mut options = options();
+    options.log.unsalted = true;
     options
 }
 
