@@ -14,7 +14,7 @@ trap 'rm -rf "$work"' EXIT
 # In a directory of its own: Cargo takes the packages of an earlier run there for the present ones, if versions are equal.
 crates() {
   CARGO_TARGET_DIR="$work" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-    cargo package --locked --workspace --exclude=millrace-{testkit,features} --exclude base2histogram --allow-dirty "$@"
+    cargo package --locked --workspace --exclude=millrace-{testkit,features} --allow-dirty "$@"
 }
 
 # Dependencies are shared with the other builds. Cargo would also reuse the output of our build scripts for the next

@@ -1,10 +1,8 @@
 //! The protobuf encoding of the log and of calls between members, built on [`millrace_metadata::codec`].
 //!
-//! openraft is pinned to one exact alpha version, and none of its types is stored, sent, or seen outside this crate.
-//! Enumerations are matched without a catch-all, so that a change in the library fails to compile here instead of
-//! changing what is on disk. To upgrade it, read its changes, raise the version, adapt this module and
-//! [`crate::network`], and run `raft/src/tests/crash.rs` and `raft/tests/raft/cluster`. The 0.9 line has no pre-vote and
-//! another storage interface.
+//! No type of openraft is stored, sent, or seen outside this crate. Enumerations are matched without a catch-all, so that
+//! a change in the library fails to compile here instead of changing what is on disk. To upgrade it, read its changes,
+//! adapt this module and [`crate::network`], and run `raft/src/tests/crash.rs` and `raft/tests/raft/cluster`.
 
 pub mod forward;
 pub mod log;

@@ -6,8 +6,8 @@ use millrace_metadata::codec::{DecodeError, Proto, from_proto, required, strictl
 use millrace_metadata::version::Version;
 use millrace_metadata::{messages, oneof, tuples};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteResponse,
 };
 use prost::Message;
 
@@ -16,19 +16,43 @@ use super::log::raises_to;
 use crate::pb::{self, append_response};
 use crate::types::{LogId, TypeConfig, Vote};
 
+/// The answer to an append request. It does not repeat the positions that the request has.
+#[derive(Debug)]
+pub enum Appended {
+    Success,
+    /// Only the entries up to this one were accepted.
+    Partial(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+/// A request for a vote or a pre-vote.
+#[derive(Debug)]
+pub struct Candidacy {
+    pub vote: Vote,
+    pub last_log_id: Option<LogId>,
+    /// A leader has asked for this election.
+    pub leadership_transfer: bool,
+}
+
+/// The last entry that a follower has once it accepts the whole request.
+pub fn last_log_id(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|it| it.log_id).or(request.prev_log_id)
+}
+
 messages! {
     AppendEntriesRequest<TypeConfig> = pb::AppendRequest {
         prev_log_id as previous, entries, leader_commit as committed,
     } require vote;
     SnapshotResponse<TypeConfig> = pb::SnapshotResponse {} require vote;
-    VoteRequest<TypeConfig> = pb::VoteRequest { last_log_id, leadership_transfer } require vote;
+    Candidacy = pb::VoteRequest { last_log_id, leadership_transfer } require vote;
     VoteResponse<TypeConfig> = pb::VoteResponse { vote_granted as granted, last_log_id } require vote;
 }
 
 oneof! {
-    AppendEntriesResponse<TypeConfig> = append_response::Result {
+    Appended = append_response::Result {
         Success {} = Success(append_response::Success),
-        PartialSuccess(matching) = Partial,
+        Partial(matching) = Partial,
         Conflict {} = Conflict(append_response::Conflict),
         HigherVote(vote) = HigherVote,
     }
@@ -57,10 +81,7 @@ pub fn decode_append(bytes: &[u8], knows: Version) -> Result<AppendEntriesReques
 }
 
 /// `others_ago`: since the member last followed an earlier leader.
-pub fn encode_appended(
-    response: &AppendEntriesResponse<TypeConfig>,
-    others_ago: Option<Duration>,
-) -> Vec<u8> {
+pub fn encode_appended(response: &Appended, others_ago: Option<Duration>) -> Vec<u8> {
     pb::AppendResponse {
         result: Some(response.to_proto()),
         others_ago_ms: others_ago.to_proto(),
@@ -69,19 +90,17 @@ pub fn encode_appended(
 }
 
 /// The answer, and since when the member has followed no earlier leader, if it says so.
-pub fn decode_appended(
-    bytes: &[u8],
-) -> Result<(AppendEntriesResponse<TypeConfig>, Option<Duration>), DecodeError> {
+pub fn decode_appended(bytes: &[u8]) -> Result<(Appended, Option<Duration>), DecodeError> {
     let response = pb::AppendResponse::decode(bytes)?;
     let result = required(response.result, "append result")?;
     Ok((from_proto(result)?, from_proto(response.others_ago_ms)?))
 }
 
-pub fn encode_vote_request(rpc: &VoteRequest<TypeConfig>) -> Vec<u8> {
+pub fn encode_vote_request(rpc: &Candidacy) -> Vec<u8> {
     encode::<pb::VoteRequest>(rpc)
 }
 
-pub fn decode_vote_request(bytes: &[u8]) -> Result<VoteRequest<TypeConfig>, DecodeError> {
+pub fn decode_vote_request(bytes: &[u8]) -> Result<Candidacy, DecodeError> {
     from_proto(pb::VoteRequest::decode(bytes)?)
 }
 

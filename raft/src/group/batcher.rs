@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use futures::StreamExt;
 use millrace_metadata::command::{COMMAND_BYTES_MAX, Command};
 use openraft::errors::ClientWriteError;
+use openraft::raft::WriteOption;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -167,7 +168,7 @@ async fn write_part(raft: &Raft, batch: Vec<Proposed>) -> Vec<Proposed> {
     let mut waiting = batch.into_iter();
     let mut left = Vec::new();
     let mut end = "the metadata group stopped".to_owned();
-    match raft.client_write_many(commands).await {
+    match raft.client_write_many(commands, WriteOption::default()).await {
         Ok(mut answers) => {
             while let Some(answer) = answers.next().await {
                 let Some(one) = waiting.next() else { break };

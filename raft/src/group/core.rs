@@ -97,7 +97,7 @@ impl Core {
     /// Gives the reason when the core ends without having been stopped. Ends it if `machine` differs from the leader's.
     pub fn watch_failure(&self, machine: &Machine) -> watch::Receiver<Option<Arc<str>>> {
         let (failed, watched) = watch::channel(None);
-        // `metrics` changes with every tick. `role` rarely does, and closes when the core has ended.
+        // `metrics` changes with every entry. `role` rarely does, and closes when the core has ended.
         let (metrics, mut role) = (self.raft.metrics(), self.raft.server_metrics());
         let (raft, mismatch) = (self.raft.clone(), machine.sums().mismatch());
         self.spawn(async move {

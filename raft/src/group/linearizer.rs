@@ -55,7 +55,7 @@ pub async fn run(router: Router, timeout: Duration, mut reading: mpsc::Receiver<
 
 async fn confirm(router: &Router, timeout: Duration, round: &mut Vec<Reader>) -> Result<u64, Undone> {
     let leader = match router.leader() {
-        Leader::Here => return confirm_here(router).await,
+        Leader::Here => return confirm_here(router, timeout).await,
         Leader::Nobody => return Err(Undone::NotLeading(None)),
         Leader::Stopped(why) => return Err(Undone::closed(why)),
         Leader::At(leader) => leader,
@@ -74,13 +74,24 @@ async fn confirm(router: &Router, timeout: Duration, round: &mut Vec<Reader>) ->
         .map_err(Undone::told_by_leader)
 }
 
-async fn confirm_here(router: &Router) -> Result<u64, Undone> {
-    match router.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-            Err(Undone::NotLeading(forward.leader_id))
+/// The result is the index of a committed entry, so every member reaches it.
+async fn confirm_here(router: &Router, timeout: Duration) -> Result<u64, Undone> {
+    let linearizer = router.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+    let linearizer = linearizer.map_err(|error| match error {
+        RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
+            Undone::NotLeading(forward.leader_id)
         }
-        Err(RaftError::APIError(error)) => Err(Undone::retry(error)),
-        Err(RaftError::Fatal(fatal)) => Err(Undone::closed(fatal)),
+        RaftError::APIError(error) => Undone::retry(error),
+        RaftError::Fatal(fatal) => Undone::closed(fatal),
+    })?;
+    let wanted = *linearizer.read_log_id().log_id();
+    if linearizer.committed() >= Some(&wanted) {
+        return Ok(wanted.index);
     }
+    // It is the first entry of this term, which a later leader may replace with fewer entries. Waiting for the whole log
+    // ID also ends then.
+    let ready = linearizer.try_await_ready(&router.raft, Some(timeout)).await;
+    let ready = ready.map_err(Undone::closed)?.ok();
+    let applied = ready.and_then(|state| Some(state.applied()?.index));
+    applied.ok_or_else(|| Undone::retry("the leader has not committed an entry of its term"))
 }

@@ -53,7 +53,7 @@ pub(super) fn read(raft: &Raft, applied_index: u64) -> GroupMetrics {
         snapshot_index: metrics.snapshot.map_or(0, |at| at.index),
         purged_index: metrics.purged.map_or(0, |at| at.index),
         voters: members.voter_ids().collect(),
-        learners: members.learner_ids().collect(),
+        learners: members.non_write_voter_ids().collect(),
     }
 }
 

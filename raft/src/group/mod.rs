@@ -405,12 +405,13 @@ impl Meta {
         }
     }
 
-    /// For a group of one that no member will join. It needs no elections and no heartbeats, so their timer stops, which
-    /// would otherwise wake an idle node many times a second. Does nothing in any other group.
+    /// For a group of one that no member will join. It needs no elections and no heartbeats, so their timers stop,
+    /// which would otherwise wake an idle node. Does nothing in any other group.
     pub fn stay_alone(&self) {
         let is_alone = matches!(&self.members()[..], [only] if only.node == self.node());
         if is_alone && let Ok(raft) = self.raft() {
             raft.runtime_config().tick(false);
+            raft.runtime_config().elect(false);
         }
     }
 

@@ -6,16 +6,16 @@ use millrace_metadata::codec::DecodeError;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::refused::Refused;
 use millrace_metadata::version::TooNew;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendError, VoteRequest};
 
 use super::{Call, Followed};
-use crate::codec::rpc;
+use crate::codec::rpc::{self, Appended};
 use crate::error::MetaError;
 use crate::store::blocking::Blocking;
 use crate::store::machine::Raft;
 use crate::store::machine::{Machine, offer};
 use crate::store::snapshot::Receiver;
-use crate::types::Vote;
+use crate::types::{TypeConfig, Vote};
 
 /// Answers a request of the consensus itself. Bytes that are no request are refused, and change nothing.
 pub async fn serve_raft(
@@ -32,22 +32,25 @@ pub async fn serve_raft(
                 machine.leave_behind(*why);
             }
             let request = request.map_err(bad)?;
-            let leader = request.vote.leader_id;
+            let (leader, last) = (request.vote.leader_id, rpc::last_log_id(&request));
             followed.follow(leader);
-            let answer = raft.append_entries(request).await.map_err(closed)?;
+            let answer = match raft.append_entries(request).await.map_err(closed)? {
+                Ok(matching) if matching == last => Appended::Success,
+                Ok(matching) => Appended::Partial(matching),
+                Err(AppendError::Conflict { log_id: _, hint: _ }) => Appended::Conflict,
+                Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+            };
             // Who turns the leader away does not follow it, and may still answer others.
-            let follows = !matches!(answer, AppendEntriesResponse::HigherVote(_));
+            let follows = !matches!(answer, Appended::HigherVote(_));
             let others_ago = follows.then(|| followed.others_ago(leader));
             Ok(rpc::encode_appended(&answer, others_ago))
         }
         Call::Vote => {
-            let answer = raft.vote(rpc::decode_vote_request(request).map_err(bad)?).await;
+            let answer = raft.vote(vote_request(raft, request).await?).await;
             Ok(rpc::encode_vote_response(&answer.map_err(closed)?))
         }
         Call::PreVote => {
-            let answer = raft
-                .pre_vote(rpc::decode_vote_request(request).map_err(bad)?)
-                .await;
+            let answer = raft.pre_vote(vote_request(raft, request).await?).await;
             Ok(rpc::encode_vote_response(&answer.map_err(closed)?))
         }
         Call::TransferLeader => {
@@ -60,6 +63,18 @@ pub async fn serve_raft(
             format!("{call:?} is not a Raft consensus call").into(),
         )),
     }
+}
+
+/// A transfer overrides the lease of whichever leader this member follows. That is safe, because no read relies on
+/// Raft's lease.
+async fn vote_request(raft: &Raft, bytes: &[u8]) -> Result<VoteRequest<TypeConfig>, MetaError> {
+    let candidacy = rpc::decode_vote_request(bytes).map_err(bad)?;
+    let mut request = VoteRequest::new(candidacy.vote, candidacy.last_log_id);
+    if candidacy.leadership_transfer {
+        let followed = raft.with_raft_state(|state| *state.vote_ref()).await;
+        request.leadership_transfer_from = Some(followed.map_err(closed)?);
+    }
+    Ok(request)
 }
 
 /// Begins to receive a snapshot.

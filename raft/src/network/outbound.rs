@@ -11,21 +11,21 @@ use millrace_metadata::record::{MemberNode, is_transient};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Call, Followed, Peer, Pieces, Transfers, Transport, TransportError};
-use crate::codec::rpc;
+use crate::codec::rpc::{self, Appended, Candidacy};
 use crate::network::Book;
 use crate::store::blocking::Blocking;
+use crate::store::machine::OfferedSnapshot;
 use crate::store::snapshot::Snapshot;
 use crate::types::{TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
-type Offered = openraft::alias::SnapshotOf<TypeConfig, Arc<Snapshot>>;
 
 /// About 4 MB/s. Any connection between members should be faster.
 const BYTES_PER_MS_MIN: usize = 4096;
@@ -113,6 +113,20 @@ impl Link {
         answer.map_err(not_understood)
     }
 
+    async fn ask_for_vote(
+        &mut self,
+        call: Call,
+        request: VoteRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let request = rpc::encode_vote_request(&Candidacy {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
+        });
+        self.call(call, request, option, rpc::decode_vote_response).await
+    }
+
     fn log_failure(&mut self, error: &dyn std::fmt::Display) {
         if self
             .failure_logged_at
@@ -150,7 +164,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         if let Some(at) = self.next_heartbeat {
             sleep_until(at).await;
             // The wait counts toward the library's time limit, which is one heartbeat interval.
@@ -169,13 +183,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
         if let Some(others_ago) = others_ago {
             self.followed.told(leader, self.first.node.0, others_ago);
         }
-        // Without a previous entry nothing can conflict, and the core relies on that.
-        if request.prev_log_id.is_none() && answer.is_conflict() {
-            let error = AnyError::error("log conflict reported without a previous entry");
-            self.log_failure(&error);
-            return Err(RPCError::Unreachable(Unreachable::new(&error)));
-        }
-        Ok(answer)
+        Ok(match (answer, request.prev_log_id) {
+            (Appended::Success, _) => Ok(rpc::last_log_id(&request)),
+            (Appended::Partial(matching), _) => Ok(matching),
+            (Appended::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
+            (Appended::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (Appended::Conflict, None) => {
+                let error = AnyError::error("log conflict reported without a previous entry");
+                self.log_failure(&error);
+                return Err(RPCError::Unreachable(Unreachable::new(&error)));
+            }
+        })
     }
 
     async fn vote(
@@ -183,13 +201,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(
-            Call::Vote,
-            rpc::encode_vote_request(&request),
-            &option,
-            rpc::decode_vote_response,
-        )
-        .await
+        self.ask_for_vote(Call::Vote, request, &option).await
     }
 
     async fn pre_vote(
@@ -197,13 +209,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(
-            Call::PreVote,
-            rpc::encode_vote_request(&request),
-            &option,
-            rpc::decode_vote_response,
-        )
-        .await
+        self.ask_for_vote(Call::PreVote, request, &option).await
     }
 
     async fn transfer_leader(
@@ -224,7 +230,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        offered: Offered,
+        offered: OfferedSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

@@ -44,12 +44,7 @@ const CHECKSUMS_KEPT: usize = 16;
 const BATCH_ENTRIES_MAX: usize = 256;
 
 type Responder = ApplyResponder<TypeConfig>;
-pub type OfferedSnapshot = openraft::storage::Snapshot<
-    openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-    u64,
-    millrace_metadata::record::MemberNode,
-    Arc<Snapshot>,
->;
+pub type OfferedSnapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<Snapshot>>;
 
 /// The state of this node, shared by the consensus core and the readers.
 pub struct Machine {

@@ -15,7 +15,9 @@ use crate::types::Entry;
 /// A field 900, which no message has.
 const UNKNOWN: [u8; 3] = [0xa2, 0x38, 0x00];
 
-fn entry(payload: EntryPayload<millrace_metadata::command::Command, u64, MemberNode>) -> Entry {
+fn entry(
+    payload: EntryPayload<millrace_metadata::command::Command, openraft::Membership<u64, MemberNode>>,
+) -> Entry {
     Entry {
         log_id: log_id_at(LogPosition {
             term: 3,

@@ -237,7 +237,11 @@ impl Recorder {
     }
 
     /// What was applied last.
-    fn note(&mut self, payload: EntryPayload<Command, u64, MemberNode>, answer: EntryOutcome) {
+    fn note(
+        &mut self,
+        payload: EntryPayload<Command, openraft::Membership<u64, MemberNode>>,
+        answer: EntryOutcome,
+    ) {
         let at = LogPosition {
             term: 1,
             node: 1,

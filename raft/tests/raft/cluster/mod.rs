@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{FutureExt, StreamExt};
-use millrace_api::id::{BasinId, NodeId};
+use millrace_api::id::{BasinId, Incarnation, NodeId};
 use millrace_api::name::BasinName;
-use millrace_metadata::command::{CreateBasin, CreateMode, PurgeBasin, SetVersion};
+use millrace_metadata::command::{CreateBasin, CreateMode, PurgeBasin, RegisterNode, SetVersion};
 use millrace_metadata::refused::Refused;
 use millrace_metadata::version::{VERSION_MAX, Version};
 use millrace_raft::error::MetaError;
@@ -19,6 +19,8 @@ use millrace_raft::group::{Fresh, Meta, MetaOptions, Role, Timing};
 use millrace_raft::network::{Call, Peer, Pieces, Transport, TransportError};
 use millrace_testkit::wait::eventually;
 use parking_lot::Mutex;
+
+use crate::support::{leads, register};
 
 #[derive(Debug, Clone, Default)]
 struct Wire(Arc<Mutex<Members>>);
@@ -28,6 +30,8 @@ struct Members {
     reachable: BTreeMap<u64, Meta>,
     /// Gets no entries of the log, but everything else.
     behind: Option<u64>,
+    /// Longer requests are lost.
+    request_len_max: Option<usize>,
     snapshots: u64,
     /// Snapshots wait on their way while somebody holds it.
     snapshot_gate: Arc<tokio::sync::Mutex<()>>,
@@ -70,6 +74,14 @@ impl Transport for Wire {
         assert_eq!(Call::from_number(call as u8), Some(call));
         if call == Call::Append && self.0.lock().behind == Some(peer.node.0) {
             return Err(TransportError::Unreachable("behind".into()));
+        }
+        if self
+            .0
+            .lock()
+            .request_len_max
+            .is_some_and(|max| request.len() > max)
+        {
+            return Err(TransportError::Unreachable("too long".into()));
         }
         let to = self.to(peer)?;
         match tokio::time::timeout(timeout, to.serve(call, &request)).await {
@@ -215,6 +227,53 @@ async fn three_members_agree_through_a_snapshot_and_a_lost_leader() {
         leader.state().checksum().unwrap()
     );
     assert_ne!(first.metrics().role, Role::Learner);
+}
+
+/// The first entry of the deposed leader's term is at an index that an idle group never reaches.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_ends_although_the_entries_of_the_leader_that_confirmed_it_are_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (wire, from_first) = (Wire::default(), Wire::default());
+    let start_first = || start(&wire, options(&from_first, dir.path(), 1, Fresh::GroupOfOne));
+    let mut first = start_first().await;
+    let second = member(&wire, dir.path(), 2, Fresh::Join).await;
+    let third = member(&wire, dir.path(), 3, Fresh::Join).await;
+    for (node, meta) in [(2, &second), (3, &third)] {
+        from_first.0.lock().reachable.insert(node, meta.clone());
+        let address = format!("member-{node}");
+        first.add_learner(NodeId(node), &address).await.unwrap();
+    }
+    first.change_voters(voters([1, 2, 3])).await.unwrap();
+    let agreed = first.linearize().await.unwrap();
+    third.wait_applied(agreed).await.unwrap();
+    second.wait_applied(agreed).await.unwrap();
+    drop(from_first.cut(3));
+    stop(&wire, third).await;
+
+    // Heartbeats and votes pass, but not this entry, nor those that each later term adds after it.
+    from_first.0.lock().request_len_max = Some(500);
+    let long = RegisterNode {
+        zone: "z".repeat(1000),
+        ..register(NodeId(9), Incarnation(1))
+    };
+    tokio::select! {
+        ended = first.propose(long) => panic!("it cannot be committed: {ended:?}"),
+        _ = eventually("it is logged", async || first.metrics().last_log_index > agreed) => {}
+    }
+    for _ in 0..3 {
+        stop(&wire, first).await;
+        first = start_first().await;
+        eventually("it leads again", async || leads(&first)).await;
+    }
+
+    let replace = async {
+        // Time for the confirmation.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        drop(from_first.cut(2));
+        member(&wire, dir.path(), 3, Fresh::Join).await
+    };
+    let (read, _third) = tokio::join!(first.linearize(), replace);
+    assert!(read.unwrap() > agreed);
 }
 
 /// Whoever is refused looks up why: the state that it looks at must have it.
