@@ -21,7 +21,7 @@ FORBIDDEN = {
 }
 # Crates that still have cycles.
 EXEMPT = {"api", "client", "wal", "wal/relay", "jepsen", "jepsen/sim"}
-EXEMPT |= {"server/bench", "server/channel", "server/copy", "server/node", "server/protocols"}
+EXEMPT |= {"server/bench", "server/channel", "server/copy", "server/node"}
 
 TEST_MODULE = r"^#\[cfg\((?:a\w+\()?test\b.*\n(?:pub\S* )?mod \w+(?:;| \{(?s:.*?)^\})"
 IMPORT = r"(?m)^(?:pub\S* )?use (?:crate::|self::)?(\w+)([^;]*);"

@@ -37,26 +37,6 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Chooses an algorithm from an `Accept-Encoding` value, preferring zstd to gzip. Entries that are unknown or have
-    /// `q=0` are ignored. Join multiple header lines with commas.
-    pub fn from_accept_encoding(value: &str) -> Self {
-        let (mut zstd, mut gzip) = (false, false);
-        for offer in value.split(',') {
-            let mut parts = offer.split(';').map(str::trim);
-            let coding = parts.next().unwrap_or_default();
-            let refused = parts
-                .filter_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")))
-                .any(|q| q.trim().parse::<f32>().is_ok_and(|q| q <= 0.0));
-            zstd |= !refused && coding.eq_ignore_ascii_case("zstd");
-            gzip |= !refused && coding.eq_ignore_ascii_case("gzip");
-        }
-        match (zstd, gzip) {
-            (true, _) => Self::Zstd,
-            (false, true) => Self::Gzip,
-            (false, false) => Self::None,
-        }
-    }
-
     fn to_bits(self) -> u8 {
         let number: u8 = match self {
             Self::None => 0,

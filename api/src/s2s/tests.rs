@@ -215,22 +215,6 @@ fn announced_length_alone_takes_little_memory() {
     assert!(decoder.partial.capacity() <= 128 * 1024);
 }
 
-#[test]
-fn api_103_zstd_is_preferred_over_gzip_over_nothing() {
-    for (value, expected) in [
-        ("", Compression::None),
-        ("identity, br", Compression::None),
-        ("gzip", Compression::Gzip),
-        ("gzip, ZSTD", Compression::Zstd),
-        ("zstd;q=0, gzip;q=0.5", Compression::Gzip),
-        ("zstd ; q=0.000 , gzip; q=0", Compression::None),
-        ("zstd;q=0.001", Compression::Zstd),
-        ("zstdx, xgzip", Compression::None),
-    ] {
-        assert_eq!(Compression::from_accept_encoding(value), expected, "{value}");
-    }
-}
-
 fn any_frame() -> impl Strategy<Value = (Frame, Bytes)> {
     let body = prop_oneof![
         3 => vec(any::<u8>(), 0..40),
@@ -314,11 +298,6 @@ proptest! {
             Ok(())
         });
         prop_assert_eq!(in_parts.and_then(|()| decoder.finish()).map(|()| split_frames), whole);
-    }
-
-    #[test]
-    fn any_accept_encoding_is_read(value in "\\PC{0,40}") {
-        let _ = Compression::from_accept_encoding(&value);
     }
 }
 

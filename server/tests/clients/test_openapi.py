@@ -50,7 +50,7 @@ def validate(value: Any, described: dict[str, Any]) -> None:
 
 def declared_routes() -> set[tuple[str, str]]:
     """Finds `(PATH, METHOD(`, where PATH is a literal or a constant. The Durable Streams routes use a variable."""
-    files = [f"protocols/src/{name}.rs" for name in ("http/routes", "web/mod", "web/operate")]
+    files = [f"protocols/src/{name}.rs" for name in ("http/routes", "router/mod", "web/operate")]
     source = "".join((ROOT / "server" / file).read_text() for file in [*files, "node/src/node/routes.rs"])
     constants = dict(re.findall(r'const (\w+): &str = "(/.*)";', source))
     routes = re.findall(r'\(\s*(?:"(/[^"]*)"|(?:\w+::)?([A-Z_]+)),\s*(get|head|put|post|patch|delete)\(', source)

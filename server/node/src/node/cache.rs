@@ -10,7 +10,7 @@ use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::metrics::Registry;
 use millrace_server_cluster::caches::dedicated::{CacheState, Dedicated, DedicatedOptions};
 use millrace_server_protocols::listener::Server;
-use millrace_server_protocols::web;
+use millrace_server_protocols::{router, web};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -67,7 +67,7 @@ impl Cache {
         lifecycle.register(&mut registry);
         env.process.register(&mut registry);
         let render = move |exposition: web::Exposition| metrics::render(&registry, exposition);
-        http.switch_to(web::of_cache(lifecycle.clone(), Arc::new(render)), None);
+        http.switch_to(router::of_cache(lifecycle.clone(), Arc::new(render)), None);
         tracing::info!(%id, cache_bytes = config.cache_bytes, "cache started; looking for the leader");
         let watching = conditions::cache::watch(state.clone(), lifecycle.clone(), certificates, env);
         let stop = CancellationToken::new();

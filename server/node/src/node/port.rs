@@ -8,7 +8,7 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::tls::Tls;
 use millrace_server_protocols::listener::{Hold, Server};
-use millrace_server_protocols::web;
+use millrace_server_protocols::router;
 use millrace_server_service::traffic::Traffic;
 use millrace_server_service::traffic::access_log::AccessLog;
 use tokio::time::{Instant, sleep};
@@ -36,7 +36,7 @@ pub(super) struct Port {
 impl Port {
     pub async fn open(config: &NodeConfig, tls: Option<Tls>, env: &Env) -> Result<Self, NodeError> {
         let lifecycle = Lifecycle::default();
-        let router = web::starting(lifecycle.clone(), config.cors.clone());
+        let router = router::starting(lifecycle.clone(), config.cors.clone());
         let log = config
             .access_log
             .as_deref()

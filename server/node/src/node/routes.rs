@@ -5,7 +5,8 @@ use std::sync::Arc;
 use axum::Router;
 use millrace_server_base::metrics::Registry;
 use millrace_server_cluster::leader::balance::MoveLog;
-use millrace_server_protocols::web::{self, Guard, HttpOptions};
+use millrace_server_protocols::router::{self, HttpOptions};
+use millrace_server_protocols::web::{self, Guard};
 use millrace_server_protocols::{grpc, http};
 use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
@@ -84,7 +85,7 @@ impl Components<'_> {
         let openapi = web::yaml_file(include_str!("../../openapi.yaml"));
         let routes = routes.route("/openapi.yaml", openapi);
         (
-            web::router(
+            router::serving(
                 routes,
                 frontend.clone(),
                 options,

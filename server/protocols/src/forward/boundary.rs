@@ -1,6 +1,9 @@
 //! Finds the ends of messages and events in bytes that pass through, without keeping them.
 
-use memchr::{memchr, memmem};
+use memchr::memchr;
+use millrace_api::sse::Ping;
+
+use crate::class::Framing;
 
 const S2S_TERMINAL: u8 = 0x80;
 /// An empty message, which is not valid S2S.
@@ -8,20 +11,8 @@ const S2S_END_MARK: &[u8] = &[0; 3];
 const CONTENT_END_MARK: &[u8] = b"\xffmillrace\x00ends\xfe";
 /// A gRPC message with an empty batch. S2S has no keep-alives.
 const KEEP_ALIVE_LEN: usize = 2;
-/// So much of a line says what kind it is, and whether a ping has a tail.
-const LINE_START_LEN: usize = 48;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
-    S2s,
-    Grpc,
-    /// Server-sent events of S2's API.
-    Events,
-    /// Those of Durable Streams, where a `data` event belongs together with the `control` event after it.
-    DurableEvents,
-    /// A Durable Streams catch-up read, which has no boundary before its end.
-    Content,
-}
+/// Enough for a field's name, an event's type, or the longest ping.
+const LINE_START_LEN: usize = 128;
 
 impl Framing {
     /// For those that cannot tell a cut from an end by themselves.
@@ -31,10 +22,6 @@ impl Framing {
             Self::Content => Some(CONTENT_END_MARK),
             Self::Grpc | Self::Events | Self::DurableEvents => None,
         }
-    }
-
-    pub fn has_events(self) -> bool {
-        matches!(self, Self::Events | Self::DurableEvents)
     }
 }
 
@@ -60,10 +47,20 @@ pub(super) struct Boundary {
 struct Events {
     /// The start of the line that has not ended yet.
     line: Vec<u8>,
-    is_in_event: bool,
-    is_data: bool,
-    is_last: bool,
+    /// `None` between two events.
+    current: Option<EventType>,
+    previous: Option<EventType>,
     has_position: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EventType {
+    /// In S2's API, it ends a complete read.
+    Unnamed,
+    Error,
+    Ping,
+    Data,
+    Other,
 }
 
 impl Events {
@@ -73,18 +70,25 @@ impl Events {
         let kept = end.unwrap_or(bytes.len()).min(LINE_START_LEN - self.line.len());
         self.line.extend_from_slice(&bytes[..kept]);
         let Some(end) = end else { return bytes.len() };
-        match &self.line[..] {
-            [] => self.is_in_event = false,
-            [b':', ..] => {}
-            line => {
-                self.is_in_event = true;
-                self.is_last |= line == b"event: error" || line == b"data: [DONE]";
-                self.has_position = self.has_position
-                    || line.starts_with(b"id:")
-                    || memmem::find(line, b"\"tail\"").is_some();
-                if line.starts_with(b"event:") {
-                    self.is_data = line == b"event: data";
-                }
+        let mut parts = self.line.splitn(2, |byte| *byte == b':');
+        match (parts.next(), parts.next().map(<[u8]>::trim_ascii_start)) {
+            (Some(b""), None) => self.previous = self.current.take().or(self.previous),
+            // A comment.
+            (Some(b""), Some(_)) => {}
+            (Some(b"event"), name) => {
+                self.current = Some(match name {
+                    Some(b"error") => EventType::Error,
+                    Some(b"ping") => EventType::Ping,
+                    Some(b"data") => EventType::Data,
+                    _ => EventType::Other,
+                });
+            }
+            (Some(b"data"), Some(data)) if self.current == Some(EventType::Ping) => {
+                self.has_position |= serde_json::from_slice::<Ping>(data).is_ok_and(|it| it.tail.is_some());
+            }
+            (field, _) => {
+                self.has_position |= field == Some(b"id");
+                self.current.get_or_insert(EventType::Unnamed);
             }
         }
         self.line.clear();
@@ -140,8 +144,8 @@ impl Boundary {
             && self.prefix.0 == 0
             && self.remaining == 0
             && events.line.is_empty()
-            && !events.is_in_event
-            && !events.is_data
+            && events.current.is_none()
+            && events.previous != Some(EventType::Data)
     }
 
     /// Whether a read session has said where it stands, by the next boundary. A keep-alive does not say that.
@@ -153,7 +157,7 @@ impl Boundary {
     pub fn is_terminal(&self) -> bool {
         match self.framing {
             Framing::S2s => self.flags.is_some_and(|it| it & S2S_TERMINAL != 0),
-            Framing::Events => self.events.is_last,
+            Framing::Events => matches!(self.events.previous, Some(EventType::Unnamed | EventType::Error)),
             Framing::Grpc | Framing::DurableEvents | Framing::Content => false,
         }
     }
@@ -199,7 +203,7 @@ impl Boundary {
 mod tests {
     use millrace_api::grpc::ReadResponse;
     use millrace_api::position::StreamPosition;
-    use millrace_api::sse::{Ping, write_ping};
+    use millrace_api::sse::write_ping;
     use millrace_server_base::rpc::reply::read_chunks;
 
     use super::*;
@@ -212,11 +216,11 @@ mod tests {
             out
         };
         let grpc = |tail| read_chunks(ReadResponse::new(Vec::new(), tail)).concat();
-        let tail = StreamPosition::new(0, 0);
+        let (tail, longest) = (StreamPosition::new(0, 0), StreamPosition::new(u64::MAX, u64::MAX));
         let cases: [(_, &[u8], &[u8]); 5] = [
             (Framing::S2s, b"", &[0, 0, 3, 0, 0x12, 0]),
             (Framing::Grpc, &grpc(None), &grpc(Some(tail))),
-            (Framing::Events, &ping(None), &ping(Some(tail))),
+            (Framing::Events, &ping(None), &ping(Some(longest))),
             (
                 Framing::Events,
                 &ping(None),

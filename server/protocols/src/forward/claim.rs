@@ -61,7 +61,7 @@ async fn receive(share: Account, job: Response) -> Option<Response> {
     let (parts, mut body) = job.into_parts();
     let length = parts.headers.get(header::CONTENT_LENGTH);
     let mut length = length.and_then(|it| it.to_str().ok()?.parse().ok());
-    let is_grpc = crate::grpc::is_grpc(&parts.headers);
+    let is_grpc = crate::web::media::is_grpc(&parts.headers);
     let (mut memory, mut chunks, mut trailers, mut received) = (share.lease(), Vec::new(), None, 0);
     loop {
         match body.frame().await.map(|it| it.map(Frame::into_data)) {

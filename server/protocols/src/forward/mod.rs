@@ -33,11 +33,11 @@ use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::boundary::Framing;
 use self::relay::Relay;
 use self::upload::Upload;
-use crate::http::durable::{self, gzip};
+use crate::class::{Framing, Kind, RequestClass};
 use crate::intake::{BodyBudget, Intake};
+use crate::web::encoding::AcceptEncoding;
 
 const ENVELOPE: HeaderName = HeaderName::from_static("millrace-forwarded");
 /// Announces that the response ends with a [mark](Framing::end_mark). It has the value for the client's `cache-control`.
@@ -88,10 +88,10 @@ pub(crate) struct Envelope {
     pub wants_end_mark: bool,
     /// See [`hide_encoding`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accepts_gzip: bool,
-    /// See [`durable::is_direct`].
+    accepts_gzip: bool,
+    /// See [`is_direct`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_direct: bool,
+    is_direct: bool,
     /// See [`RequestContext::must_not_wait`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     must_not_wait: bool,
@@ -107,22 +107,23 @@ struct Terms {
     returned_lease: Option<Lease>,
 }
 
-/// What a relay must know of a request to end it cleanly.
-#[derive(Clone, Copy)]
-pub(crate) struct Shape {
-    pub framing: Option<Framing>,
-    pub kind: Kind,
-    /// The response is one gRPC message, which a stopping node passes on with its trailers.
-    pub is_unary: bool,
-    pub is_claim: bool,
+/// Whether the client accepts gzip. The header of a forwarded request can only be that of a proxy between the locations.
+pub(crate) fn accepts_gzip(request: &Parts) -> bool {
+    match request.extensions.get::<Envelope>() {
+        Some(envelope) => envelope.accepts_gzip,
+        None => AcceptEncoding::of(&request.headers).allows_gzip(),
+    }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// It is safe to repeat, and may wait or stream without end. A claim is one: a lost lease only expires.
-    Read,
-    AppendSession,
-    Other,
+/// Whether the request is known not to come from HAProxy, which by default adds no header of its own. But it never sends
+/// `Connection: keep-alive` in HTTP/1.1, as browsers and the npm and Python clients do.
+pub(crate) fn is_direct(request: &Parts) -> bool {
+    if let Some(envelope) = request.extensions.get::<Envelope>() {
+        return envelope.is_direct;
+    }
+    let connection = request.headers.get(header::CONNECTION);
+    connection.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"keep-alive"))
+        && !request.headers.contains_key("x-forwarded-for")
 }
 
 /// Authenticates the cluster that has forwarded the request, if one has.
@@ -203,13 +204,13 @@ pub(crate) async fn destination(
 pub(crate) struct Route {
     pub peer: Peer,
     pub target: Target,
-    pub shape: Shape,
+    pub class: RequestClass,
     /// These two are for the [`Envelope`].
     pub origin: Option<String>,
     pub default_basin: Option<BasinName>,
 }
 
-/// Like [`send`], for a request of [`Kind::Read`]. It sends the request once more if the first is lost before its response, or
+/// Like [`send`], for a [repeatable](Kind::is_repeatable) request. It sends the request once more if the first is lost before its response, or
 /// if this node stops. If it stops, or the first has waited, the other cluster answers a long poll at once: a proxy that has
 /// timed out one would time out the next.
 pub(crate) async fn read(
@@ -228,7 +229,7 @@ pub(crate) async fn read(
         |error: &ServiceError| matches!(error.code(), Some(ErrorCode::Unavailable | ErrorCode::HotServer));
     let stopping = async {
         access.drained().await;
-        if route.shape.is_claim {
+        if route.class.kind.holds_lease() {
             sleep(CLAIM_STOP_GRACE).await;
         }
     };
@@ -283,7 +284,7 @@ async fn send_once(
     Route {
         peer,
         target,
-        shape,
+        class,
         origin,
         default_basin,
     }: Route,
@@ -308,9 +309,9 @@ async fn send_once(
         default_basin,
         client,
         is_http_10: parts.version == Version::HTTP_10,
-        wants_end_mark: shape.framing.and_then(Framing::end_mark).is_some(),
-        accepts_gzip: shape.framing == Some(Framing::Content) && gzip::is_accepted(&parts),
-        is_direct: shape.framing == Some(Framing::Content) && durable::is_direct(&parts),
+        wants_end_mark: class.framing.and_then(Framing::end_mark).is_some(),
+        accepts_gzip: class.framing == Some(Framing::Content) && accepts_gzip(&parts),
+        is_direct: class.framing == Some(Framing::Content) && is_direct(&parts),
         must_not_wait,
         returned_lease,
     };
@@ -318,14 +319,14 @@ async fn send_once(
     for name in DROPPED_HEADERS {
         parts.headers.remove(name);
     }
-    if shape
+    if class
         .framing
         .is_some_and(|it| it.has_events() || it == Framing::Content)
     {
         // A proxy could otherwise compress the response, and hide where its events or content end.
         parts.headers.remove(header::ACCEPT_ENCODING);
     }
-    if shape.framing == Some(Framing::Grpc) {
+    if class.framing == Some(Framing::Grpc) {
         parts
             .headers
             .insert(header::TE, HeaderValue::from_static("trailers"));
@@ -338,14 +339,14 @@ async fn send_once(
         HeaderValue::try_from(millrace_api::json::to_vec(&envelope)).expect("names and hosts are ASCII"),
     );
 
-    let lane = if is_complete || (shape.kind == Kind::Read && shape.framing == Some(Framing::Grpc)) {
+    let lane = if is_complete || (class.kind.is_repeatable() && class.framing == Some(Framing::Grpc)) {
         Lane::Download(payer.family())
     } else {
-        Lane::upload(payer, client.filter(|_| shape.kind == Kind::AppendSession))
+        Lane::upload(payer, client.filter(|_| class.kind == Kind::AppendSession))
     };
     let head = Request::from_parts(parts, ());
     let mut upload = Upload::new((!is_complete).then_some(intake));
-    if shape.kind == Kind::Other {
+    if !class.kind.is_repeatable() && class.kind != Kind::AppendSession {
         upload.keep_for_retry(lane, head.clone());
     }
 
@@ -380,7 +381,7 @@ async fn send_once(
         access,
         pool,
         location: peer.location,
-        shape,
+        class,
         target,
         _lease: lease,
     };

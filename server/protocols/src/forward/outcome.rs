@@ -8,7 +8,8 @@ use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
 use millrace_server_service::clusters::ANSWER;
 
-use super::{Kind, Target};
+use super::Target;
+use crate::class::Kind;
 
 /// On the refusal of a node that the forwarder should not have reached, so that it connects again.
 pub(super) const MISDIRECTED: HeaderName = HeaderName::from_static("millrace-misdirected");
@@ -54,11 +55,11 @@ pub(super) fn unsent_code(target: &Target) -> ErrorCode {
 
 /// The error for a request that the other cluster may have received.
 pub(super) fn interrupted(kind: Kind, target: &Target, why: &str) -> ServiceError {
-    let code = match (kind, target) {
-        (Kind::Read, _) => return ServiceError::new(ErrorCode::Unavailable, why),
+    let code = match target {
+        _ if kind.is_repeatable() => return ServiceError::new(ErrorCode::Unavailable, why),
         _ if planted(Bug::ForwardedNotApplied) => ErrorCode::HotServer,
-        (_, Target::Basin(_)) => ErrorCode::Other,
-        (_, Target::Home | Target::Anywhere) => ErrorCode::Unavailable,
+        Target::Basin(_) => ErrorCode::Other,
+        Target::Home | Target::Anywhere => ErrorCode::Unavailable,
     };
     ServiceError::new(code, format!("{why}; the request may have been applied"))
 }

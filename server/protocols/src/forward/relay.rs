@@ -34,13 +34,10 @@ use tonic::Status;
 
 use super::boundary::Boundary;
 use super::upload::Upload;
-use super::{
-    Framing, HAS_END_MARK, IS_GZIP, Kind, Shape, Target, UNRESPONSIVE, claim, not_applied, outcome,
-    take_announcement,
-};
-use crate::grpc::trailers;
-use crate::http::{durable, frames, sse};
+use super::{HAS_END_MARK, IS_GZIP, Target, UNRESPONSIVE, claim, not_applied, outcome, take_announcement};
+use crate::class::{Framing, Kind, RequestClass};
 use crate::intake::Unreceived;
+use crate::web::failure::{error_event, grpc_trailers, terminal_frame};
 use crate::web::media;
 
 /// The other cluster has this long to end a request whose token is no longer valid here.
@@ -61,7 +58,7 @@ pub(super) struct Relay {
     pub access: Access,
     pub pool: Arc<Pool>,
     pub location: LocationName,
-    pub shape: Shape,
+    pub class: RequestClass,
     pub target: Target,
     pub _lease: Lease,
 }
@@ -181,14 +178,14 @@ impl Relay {
             Err(error) => {
                 self.access.session_failed((&error).into());
                 match self
-                    .shape
+                    .class
                     .framing
                     .filter(|_| unsent.boundary.is_some_and(|it| it.is_reached()))
                 {
                     None | Some(Framing::Content) => Err(error),
-                    Some(Framing::S2s) => Ok(Frame::data(frames::terminal(&error))),
-                    Some(Framing::Grpc) => Ok(Frame::trailers(trailers(&status(&error)))),
-                    Some(Framing::Events) => Ok(Frame::data(sse::failed(&error))),
+                    Some(Framing::S2s) => Ok(Frame::data(terminal_frame(&error))),
+                    Some(Framing::Grpc) => Ok(Frame::trailers(grpc_trailers(&status(&error)))),
+                    Some(Framing::Events) => Ok(Frame::data(error_event(&error))),
                     // The protocol has no event for errors. Its clients reconnect after a normal end.
                     Some(Framing::DurableEvents) => return,
                 }
@@ -209,9 +206,9 @@ impl Relay {
             return Ok(());
         }
         let mut boundary = self
-            .shape
+            .class
             .framing
-            .filter(|_| self.shape.kind == Kind::AppendSession)
+            .filter(|_| self.class.kind == Kind::AppendSession)
             .map(Boundary::new);
         let (mut drained, mut stops) = (pin!(self.access.drained()), false);
         let mut has_sent = false;
@@ -242,9 +239,9 @@ impl Relay {
                 Ok(None) => break,
                 // This node has refused a message. Only whole ones get here.
                 Err(Unreceived::Broken(error))
-                    if boundary.is_some() && self.shape.framing == Some(Framing::Grpc) =>
+                    if boundary.is_some() && self.class.framing == Some(Framing::Grpc) =>
                 {
-                    *cut = Some(Ok(Some(trailers(&Status::from_error(error.into())))));
+                    *cut = Some(Ok(Some(grpc_trailers(&Status::from_error(error.into())))));
                     break;
                 }
                 Err(Unreceived::Broken(error)) => {
@@ -312,9 +309,10 @@ impl Relay {
         let response = tokio::select! {
             biased;
             response = response => response,
-            () = self.access.refusing() => return Err(match self.shape.kind {
-                Kind::Read => ServiceError::draining(),
-                _ => self.failed("this node is stopping".into()),
+            () = self.access.refusing() => return Err(if self.class.kind.is_repeatable() {
+                ServiceError::draining()
+            } else {
+                self.failed("this node is stopping".into())
             }),
         };
         let (mut parts, body) = match response {
@@ -360,20 +358,15 @@ impl Relay {
                 && (has_end_mark || *framing != Framing::Content)
         };
         unsent.boundary = self
-            .shape
+            .class
             .framing
             .filter(is_framed)
             .map(|it| Boundary::new(it).expecting_end_mark(has_end_mark));
         // Any other response is finished, as its owner would.
-        let is_endless = self.shape.kind == Kind::Read
-            && !self.shape.is_unary
-            && unsent.boundary.is_some()
-            && length.is_none();
+        let is_endless = self.class.kind == Kind::Follow && unsent.boundary.is_some() && length.is_none();
         let length = length.and_then(|it| it.to_str().ok()?.parse::<usize>().ok());
         // A job is counted where it is received.
-        if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX)
-            && !(self.shape.is_claim && parts.headers.contains_key(claim::LEASE))
-        {
+        if length.is_none_or(|it| it > UNCOUNTED_BYTES_MAX) && !parts.headers.contains_key(claim::LEASE) {
             let buffer = self
                 .entrance
                 .clusters()
@@ -407,12 +400,9 @@ impl Relay {
         let began = Instant::now();
         let drained = async {
             self.access.drained().await;
-            let lifetime_min = match self.shape.framing {
-                Some(Framing::DurableEvents) => durable::sse::LIFETIME_MIN,
-                Some(Framing::Events) => sse::LIFETIME_MIN,
-                _ => return,
-            };
-            let _ = timeout_at(began + lifetime_min, self.access.refusing()).await;
+            if let Some(framing) = self.class.framing.filter(|it| it.has_events()) {
+                let _ = timeout_at(began + framing.lifetime_min(), self.access.refusing()).await;
+            }
         };
         let (mut drained, mut stops) = (pin!(drained.fuse()), false);
         // A complete response may be followed by a reset, which only stops the upload.
@@ -462,7 +452,7 @@ impl Relay {
             Some(why) = revoked => why,
             why = self.access.membership_ending() => why,
         };
-        if self.shape.kind == Kind::Read {
+        if self.class.kind.is_repeatable() {
             sleep(READ_REVOCATION_GRACE).await;
             why
         } else {
@@ -480,6 +470,6 @@ impl Relay {
     }
 
     fn failed(&self, why: String) -> ServiceError {
-        outcome::interrupted(self.shape.kind, &self.target, &why)
+        outcome::interrupted(self.class.kind, &self.target, &why)
     }
 }

@@ -22,9 +22,11 @@ use tonic::Status;
 
 use super::methods::Method;
 use super::{compression, gateway};
-use crate::cutoff::{self, Cutoff};
+use crate::class::Kind;
 use crate::forward;
 use crate::intake::{BodyBudget, Intake, Messages, Unreceived};
+use crate::web::cutoff::{self, Cutoff};
+use crate::web::failure::grpc_trailers;
 
 /// For `millrace.v1`. Names are in the messages, so only the operation can be refused before those are read.
 pub(super) async fn authorized(
@@ -37,7 +39,7 @@ pub(super) async fn authorized(
         return Ok(forward::outcome::misdirected(Refusal::from(why).into_response()));
     }
     let method = Method::of(parts.uri.path());
-    let operation = method.operation;
+    let operation = method.class.operation;
     let access = entrance.authenticate(&parts, operation).await?;
     // An unknown method is refused without reading a message.
     if let Some(operation) = operation {
@@ -45,19 +47,19 @@ pub(super) async fn authorized(
     }
     let mut request = Request::from_parts(parts, body);
     compression::take(&mut request);
-    if method.is_unary_append() && compression::of(&request) != Compression::None {
+    if method.class.kind == Kind::Append && compression::of(&request) != Compression::None {
         access.check_token_rates()?;
     }
     let (payer, revocation) = (access.payer(), cutoff::revocation(&request));
     let routed = (forwards && entrance.clusters().account()?.is_some()).then(|| Box::new(access.clone()));
     request.extensions_mut().insert(access);
     let next = async |request| match routed {
-        Some(access) => Box::pin(gateway::route(&entrance, *access, request, next))
+        Some(access) => Box::pin(gateway::route(&entrance, *access, method.class, request, next))
             .await
             .unwrap_or_else(|why| Refusal::from(why).into_response()),
         None => next.run(request).await,
     };
-    let handler = pin!(bounded(entrance.memory(), payer, request, next));
+    let handler = pin!(bounded(entrance.memory(), payer, method, request, next));
     Ok(Cutoff::new(revocation, handler, |why| Refusal::from(why).into_response()).await)
 }
 
@@ -74,17 +76,18 @@ pub(super) fn unpack<M>(mut request: tonic::Request<M>) -> Result<(Access, M), S
 /// For the services that need no token.
 pub(super) async fn open(State(memory): State<Memory>, request: Request, next: Next) -> Response {
     let client = RequestContext::of(request.extensions()).client();
-    bounded(&memory, client, request, |request| next.run(request)).await
+    let method = Method::of(request.uri().path());
+    bounded(&memory, client, method, request, |request| next.run(request)).await
 }
 
 async fn bounded<F: Future<Output = Response>>(
     memory: &Memory,
     client: Client,
+    method: Method,
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
-    let method = Method::of(request.uri().path());
-    let (framing, is_counted) = (method.framing(), method.has_long_replies());
+    let (framing, is_counted) = (method.request_framing(), method.has_long_replies());
     let budget = BodyBudget::new(memory, client, request.extensions());
     let compression = compression::of(&request);
     let messages = |body| Messages::new(Intake::new(&budget, body), framing).decompressing(compression);
@@ -128,7 +131,7 @@ impl http_body::Body for Counted {
         };
         if let Some(Err(error)) = frame.data_mut().map(|data| Held::now(&self.account, data)) {
             self.body = Body::empty();
-            frame = Frame::trailers(super::trailers(&status(&error)));
+            frame = Frame::trailers(grpc_trailers(&status(&error)));
         }
         Poll::Ready(Some(Ok(frame)))
     }

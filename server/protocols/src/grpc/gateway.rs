@@ -7,7 +7,6 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::stream::Fuse;
 use futures::{StreamExt, stream};
-use millrace_api::access::Operation::*;
 use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::framing::{HEAD_LEN, message_len};
@@ -15,8 +14,8 @@ use millrace_server_service::access::{Access, Entrance};
 use prost::Message;
 
 use super::compression;
-use super::methods::Method;
-use crate::forward::{self, Framing, Kind, Route, Shape, Target};
+use crate::class::{Kind, RequestClass, Scope};
+use crate::forward::{self, Route, Target};
 
 /// Every request has its basin in this field, or the message that opens an append session.
 #[derive(Message)]
@@ -29,32 +28,25 @@ struct FirstField {
 pub(super) async fn route(
     entrance: &Entrance,
     access: Access,
+    class: RequestClass,
     request: Request,
     local: Next,
 ) -> Result<Response, ServiceError> {
-    let (method, encoding) = (Method::of(request.uri().path()), compression::of(&request));
+    let (kind, encoding) = (class.kind, compression::of(&request));
     let (mut parts, mut body) = request.into_parts();
-    let target = match method.operation {
-        None | Some(CreateBasin | AccountMetrics) => Target::Anywhere,
-        Some(
-            ListBasins | IssueAccessToken | ListAccessTokens | RevokeAccessToken | ListLocations
-            | GetDefaultLocation | SetDefaultLocation,
-        ) => Target::Home,
-        Some(_) => {
-            let (first, rest) = first_message(&access, method, body).await?;
-            let basin = first.as_ref().and_then(|it| basin(it.as_ref().ok()?, method));
+    let target = match class.scope {
+        Scope::Home => Target::Home,
+        Scope::BasinInMessage => {
+            let (first, rest) = first_message(&access, kind, body).await?;
+            let basin = first.as_ref().and_then(|it| basin(it.as_ref().ok()?, kind));
             body = Body::from_stream(stream::iter(first).chain(rest));
             basin.map_or(Target::Anywhere, Target::Basin)
         }
+        _ => Target::Anywhere,
     };
     if !forward::is_local(entrance, || Some(target.clone()))?
         && let Some(peer) = Box::pin(forward::destination(entrance, &access, &target, &parts)).await?
     {
-        let kind = match method.operation {
-            Some(Read | CheckTail) if !method.changes_position() => Kind::Read,
-            _ if method.is_append_session() => Kind::AppendSession,
-            _ => Kind::Other,
-        };
         // It also selects the encoding of the replies.
         parts.headers.extend(
             compression::declared(encoding, Response::default())
@@ -62,24 +54,18 @@ pub(super) async fn route(
                 .0
                 .headers,
         );
-        let shape = Shape {
-            framing: Some(Framing::Grpc),
-            kind,
-            is_unary: method.has_one_reply(),
-            is_claim: method.is_claim(),
-        };
         let route = Route {
             peer,
             target,
-            shape,
+            class,
             origin: None,
             default_basin: None,
         };
-        if kind == Kind::Read {
-            let (first, rest) = first_message(&access, method, body).await?;
+        if kind.is_repeatable() {
+            let (first, rest) = first_message(&access, kind, body).await?;
             body = match (
                 first,
-                first_message(&access, method, Body::from_stream(rest)).await?.0,
+                first_message(&access, kind, Body::from_stream(rest)).await?.0,
             ) {
                 (Some(Ok(only)), None) => {
                     return Box::pin(forward::read(entrance, access, route, parts, only)).await;
@@ -102,22 +88,22 @@ pub(super) async fn route(
 /// Also returns the rest of the body.
 async fn first_message(
     access: &Access,
-    method: Method,
+    kind: Kind,
     body: Body,
 ) -> Result<(Option<Result<Bytes, axum::Error>>, Fuse<BodyDataStream>), ServiceError> {
     let mut rest = body.into_data_stream().fuse();
     tokio::select! {
         biased;
         first = rest.next() => Ok((first, rest)),
-        () = access.drained(), if method.is_append_session() => Err(ServiceError::draining()),
+        () = access.drained(), if kind == Kind::AppendSession => Err(ServiceError::draining()),
         () = access.refusing() => Err(ServiceError::draining()),
     }
 }
 
-fn basin(messages: &Bytes, method: Method) -> Option<BasinName> {
+fn basin(messages: &Bytes, kind: Kind) -> Option<BasinName> {
     let message = messages.get(HEAD_LEN..HEAD_LEN + message_len(messages.first_chunk()?))?;
     let mut field = FirstField::decode(messages.slice_ref(message)).ok()?.value;
-    if method.is_append_session() {
+    if kind == Kind::AppendSession {
         field = FirstField::decode(field).ok()?.value;
     }
     BasinName::new(str::from_utf8(&field).ok()?).ok()

@@ -34,7 +34,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::{HeaderMap, Request, StatusCode, Version, header};
+use axum::http::{Request, StatusCode, Version};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use millrace_api::error::ErrorCode;
@@ -123,12 +123,6 @@ async fn with_detail(request: axum::extract::Request, next: Next) -> Response {
     error::completed(next.run(request).await)
 }
 
-/// Whether a request was made by a gRPC client.
-pub fn is_grpc(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-}
-
 /// The answer to a gRPC client that calls an unknown path.
 pub fn unknown_service() -> Response {
     let unknown = ServiceError::new(ErrorCode::NotImplemented, "unknown gRPC service");
@@ -141,12 +135,4 @@ async fn over_http_2(request: axum::extract::Request, next: Next) -> Response {
         Version::HTTP_2 => next.run(request).await,
         _ => (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2").into_response(),
     }
-}
-
-pub(crate) fn trailers(status: &tonic::Status) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
-    status
-        .add_header(&mut trailers)
-        .expect("a status is escaped where a header cannot hold it");
-    trailers
 }

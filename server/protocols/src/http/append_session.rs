@@ -13,8 +13,9 @@ use millrace_server_service::operations::{AppendSession, SessionInput};
 use millrace_server_service::session::append::{self, Protocol};
 use millrace_server_service::traffic::Code;
 
-use super::frames::{put_ack, terminal};
+use super::frames::put_ack;
 use crate::intake::{Framing, Intake, Messages, Unreceived};
+use crate::web::failure::terminal_frame;
 
 /// Runs the session over the body of `intake` until either side ends it.
 pub(super) fn run(
@@ -29,7 +30,7 @@ pub(super) fn run(
             None => Ok(()),
             Some(Failure::Terminal(error)) => {
                 frontend.session_failed((&error).into());
-                output.send(terminal(&error)).await
+                output.send(terminal_frame(&error)).await
             }
             Some(Failure::Broken) => {
                 frontend.session_failed(Code::HANGUP);

@@ -11,13 +11,6 @@ use millrace_server_base::rpc::chunks::join_small;
 use millrace_server_channel::message::AppendAck;
 use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
 
-use crate::web::failure::error_body;
-
-/// The last frame of a session that failed.
-pub(crate) fn terminal(error: &ServiceError) -> Bytes {
-    s2s::encode_terminal(error.status(), &error_body(error)).expect("error bodies are short")
-}
-
 /// Appends the frame of an acknowledgement. It is too short to be worth compressing.
 pub(super) fn put_ack(ack: &AppendAck, out: &mut BytesMut) {
     s2s::put_message(&proto::AppendAck::from(ack), out).expect("three positions fit in a frame");
@@ -211,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_terminal_carries_status_and_body() {
-        let mut input = terminal(&ServiceError::SeqNumMismatch { next: 9 });
+        let mut input = crate::web::failure::terminal_frame(&ServiceError::SeqNumMismatch { next: 9 });
         let frame = FrameDecoder::new().decode(&mut input).unwrap().unwrap();
         let Frame::Terminal { status, body } = frame else {
             panic!("message")

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, header};
+use axum::http::{HeaderName, HeaderValue, Method, Version, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
@@ -22,10 +22,11 @@ use tower::{Layer, Service, ServiceExt};
 
 use super::basin::{Basin, default_basin};
 use super::{App, durable, links, routes};
-use crate::forward::{self, Envelope, Framing, Kind, Route, Shape, Target};
+use crate::class::{Framing, Kind, RequestClass, Scope};
+use crate::forward::{self, Envelope, Route, Target};
 use crate::intake::BodyBudget;
 use crate::web::failure::Failure;
-use crate::web::media::{self, ContentType, Protocol};
+use crate::web::media::{self, Protocol};
 use crate::web::{body, reply};
 
 /// Tells the forwarding node the error code for its metrics.
@@ -39,13 +40,13 @@ pub struct Gateway {
 
 impl Gateway {
     /// Whether the request can go straight to its handler.
-    pub(super) fn passes(&self, request: &mut Request) -> bool {
+    pub(super) fn passes(&self, request: &mut Request, class: RequestClass) -> bool {
         if request.headers().contains_key(CREDENTIAL) {
             return request.uri().path() == PEER_PATH;
         }
         let target = || {
             let (parts, body) = std::mem::take(request).into_parts();
-            let target = self.target(&parts);
+            let target = self.target(&parts, class);
             *request = Request::from_parts(parts, body);
             target
         };
@@ -53,51 +54,45 @@ impl Gateway {
     }
 
     /// `None` for routes that are about this cluster itself.
-    fn target(&self, parts: &Parts) -> Option<Target> {
-        let (path, link) = (parts.uri.path(), links::credential(&parts.uri));
+    fn target(&self, parts: &Parts, class: RequestClass) -> Option<Target> {
+        let link = links::credential(&parts.uri);
         let of_link = || link_basin(link?, &linked_stream(parts)?);
-        let basin = if durable::is_route(path) {
-            durable::basin_of(&self.app, parts, of_link().as_deref())
-                .ok()
-                .filter(|_| link.is_none() || of_link().is_some())
-        } else {
-            let mut segments = path.strip_prefix("/v1/")?.split('/');
-            let is_local_revocation = || {
-                parts.method == Method::DELETE
-                    && parts
-                        .uri
-                        .query()
-                        .is_some_and(|it| it.split('&').any(|pair| pair == "local=true"))
-            };
-            match (segments.next()?, segments.next(), segments.next()) {
-                ("account" | "cell", ..) => return None,
-                _ if link.is_some() => of_link(),
-                ("streams" | "imports", ..) => Basin::of(parts, &self.app).ok().map(|it| it.0),
-                // Any node can direct a creation.
-                ("basins", _, None) if matches!(parts.method, Method::POST | Method::PUT) => None,
-                ("basins" | "metrics", Some(name), _) => {
-                    BasinName::new(percent_decode_str(name).decode_utf8_lossy()).ok()
-                }
-                ("access-tokens", ..) if is_local_revocation() => None,
-                ("basins" | "access-tokens" | "locations", ..) => return Some(Target::Home),
-                _ => None,
+        let is_local_revocation = || {
+            let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+            class.operation == Some(Operation::RevokeAccessToken) && pairs.any(|pair| pair == "local=true")
+        };
+        let basin = match class.scope {
+            Scope::ThisCluster => return None,
+            Scope::Durable if link.is_some() && of_link().is_none() => None,
+            Scope::Durable => durable::basin_of(&self.app, parts, of_link().as_deref()).ok(),
+            _ if link.is_some() => of_link(),
+            Scope::BasinInHeader => Basin::of(parts, &self.app).ok().map(|it| it.0),
+            Scope::BasinInPath => {
+                let name = parts.uri.path().split('/').nth(3)?;
+                BasinName::new(percent_decode_str(name).decode_utf8_lossy()).ok()
             }
+            Scope::Home if !is_local_revocation() => return Some(Target::Home),
+            Scope::Home | Scope::Anywhere | Scope::BasinInMessage | Scope::Alias => None,
         };
         Some(basin.map_or(Target::Anywhere, Target::Basin))
     }
 
     /// Returns the request if this cluster answers it, or else the other cluster's response.
-    async fn route(&self, request: Request) -> Result<Either<Request, Response>, Failure> {
+    async fn route(
+        &self,
+        request: Request,
+        class: RequestClass,
+    ) -> Result<Either<Request, Response>, Failure> {
         let entrance = &self.app.entrance;
         let (mut parts, body) = request.into_parts();
         forward::open_envelope(entrance, &mut parts).await?;
-        if forward::is_local(entrance, || self.target(&parts))? {
+        if forward::is_local(entrance, || self.target(&parts, class))? {
             return Ok(Either::Left(Request::from_parts(parts, body)));
         }
         let access = match links::credential(&parts.uri).zip(linked_stream(&parts)) {
             Some((link, stream)) => entrance.admit_link(link, &stream, &parts).await?.0,
             None => {
-                let operation = routes::operation_of(&parts.method, parts.uri.path());
+                let operation = class.operation;
                 match entrance.authenticate(&parts, operation).await {
                     // An unknown route is refused as such without a token. With one it is forwarded, since a later release
                     // may know it.
@@ -108,7 +103,7 @@ impl Gateway {
                 }
             }
         };
-        let target = self.target(&parts).unwrap_or(Target::Anywhere);
+        let target = self.target(&parts, class).unwrap_or(Target::Anywhere);
         let Some(peer) = forward::destination(entrance, &access, &target, &parts).await? else {
             return Ok(Either::Left(Request::from_parts(parts, body)));
         };
@@ -126,23 +121,19 @@ impl Gateway {
                 .map_err(|_| Failure::bad_path("the path is too long"))?;
             parts.uri = uri.try_into().expect("only its path has changed");
         }
-        let (shape, version, origin) = (
-            shape(&parts),
-            parts.version,
-            links::origin(&parts, self.app.has_tls),
-        );
+        let (version, origin) = (parts.version, links::origin(&parts, self.app.has_tls));
         let default_basin = (parts.method == Method::PUT)
             .then(|| default_basin(&parts, &self.app))
             .flatten();
         let route = Route {
             peer,
             target,
-            shape,
+            class,
             origin,
             default_basin,
         };
-        let mut response = match shape.kind {
-            Kind::Read if parts.method == Method::POST => {
+        let mut response = match class.kind {
+            Kind::Claim => {
                 access.authorize(Operation::Read, None, None)?;
                 let budget = BodyBudget::new(access.memory(), access.payer(), &parts.extensions);
                 let received = tokio::select! {
@@ -160,10 +151,12 @@ impl Gateway {
                 ))
                 .await?
             }
-            Kind::Read => Box::pin(forward::read(entrance, access, route, parts, Bytes::new())).await?,
+            kind if kind.is_repeatable() => {
+                Box::pin(forward::read(entrance, access, route, parts, Bytes::new())).await?
+            }
             _ => forward::send(entrance, access, route, Request::from_parts(parts, body)).await?,
         };
-        localize(&mut response, shape, version);
+        localize(&mut response, class, version);
         Ok(Either::Right(response))
     }
 }
@@ -177,43 +170,8 @@ fn linked_stream(parts: &Parts) -> Option<StreamName> {
         .filter(|_| parts.method.is_safe())
 }
 
-fn shape(parts: &Parts) -> Shape {
-    let framing = framing(&parts.method, &parts.uri, &parts.headers);
-    let is_claim = routes::is_claim(&parts.method, parts.uri.path());
-    let kind = match parts.method {
-        Method::GET | Method::HEAD => Kind::Read,
-        _ if is_claim => Kind::Read,
-        _ if framing == Some(Framing::S2s) => Kind::AppendSession,
-        _ => Kind::Other,
-    };
-    Shape {
-        framing,
-        kind,
-        is_unary: false,
-        is_claim,
-    }
-}
-
-/// That of a successful response.
-fn framing(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Framing> {
-    if durable::is_route(uri.path()) {
-        // A long poll can also continue as a catch-up read.
-        let framing = if durable::asks_for_events(uri) {
-            Framing::DurableEvents
-        } else {
-            Framing::Content
-        };
-        return (method == Method::GET).then_some(framing);
-    }
-    if routes::stream_of_records(uri.path()).is_some() && media::content_type(headers) == ContentType::S2s {
-        return (method != Method::HEAD).then_some(Framing::S2s);
-    }
-    (method == Method::GET && media::read_protocol(headers) == Protocol::EventStream)
-        .then_some(Framing::Events)
-}
-
 /// Adapts another cluster's response to the client's connection, and to this node's CORS policy.
-fn localize(response: &mut Response, shape: Shape, version: Version) {
+fn localize(response: &mut Response, class: RequestClass, version: Version) {
     *response.version_mut() = Version::default();
     let headers = response.headers_mut();
     for name in [
@@ -224,12 +182,12 @@ fn localize(response: &mut Response, shape: Shape, version: Version) {
     ] {
         headers.remove(name);
     }
-    if shape.kind == Kind::AppendSession && version < Version::HTTP_2 {
+    if class.kind == Kind::AppendSession && version < Version::HTTP_2 {
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     // An nginx in front of the other cluster consumes this header.
     if !headers.contains_key(header::CONTENT_LENGTH)
-        && (shape.framing == Some(Framing::S2s)
+        && (class.framing == Some(Framing::S2s)
             || headers
                 .get(header::CONTENT_TYPE)
                 .is_some_and(|it| it == media::EVENT_STREAM))
@@ -268,17 +226,21 @@ where
     }
 
     fn call(&mut self, mut request: Request) -> Self::Future {
-        if self.0.passes(&mut request) {
+        let class: RequestClass = *request
+            .extensions()
+            .get()
+            .expect("the router's first layer adds it");
+        if self.0.passes(&mut request, class) {
             return Either::Left(self.1.call(request));
         }
         let Self(gateway, local) = self.clone();
         // A browser's EventSource gives up for good after an error status.
-        let framing = framing(request.method(), request.uri(), request.headers());
+        let framing = class.framing;
         let event_source = framing
             .filter(|it| it.has_events() && media::read_protocol(request.headers()) == Protocol::EventStream);
         let is_from_cluster = request.headers().contains_key(CREDENTIAL);
         Either::Right(Box::pin(async move {
-            let request = match gateway.route(request).await {
+            let request = match gateway.route(request, class).await {
                 Ok(Either::Left(request)) => request,
                 Ok(Either::Right(response)) => return Ok(response),
                 Err(failure) => {

@@ -19,8 +19,8 @@ mod append_session;
 mod basin;
 mod basins;
 mod call;
-pub(crate) mod durable;
-pub(crate) mod frames;
+mod durable;
+mod frames;
 mod gateway;
 mod headers;
 mod imports;
@@ -34,7 +34,7 @@ mod read;
 mod read_session;
 mod routes;
 mod shortcut;
-pub(crate) mod sse;
+mod sse;
 mod stream_path;
 mod streams;
 
@@ -48,8 +48,9 @@ use millrace_server_service::auth::Auth;
 pub use self::access_tokens::OTHER_LOCATIONS;
 use self::call::Call;
 pub use self::durable::DurableOptions;
+pub(crate) use self::durable::EXPOSED_HEADERS;
 pub use self::gateway::Gateway;
-pub(crate) use self::routes::{classify, is_claim};
+pub(crate) use self::routes::classify;
 pub use self::shortcut::Shortcut;
 use crate::web::Guard;
 
@@ -66,7 +67,7 @@ struct App {
     operation: Option<Operation>,
 }
 
-/// The routes under `/v1`, to be passed to [`web::router`](super::web::router), and the shortcut that appends
+/// The routes under `/v1`, to be passed to [`router::serving`](super::router::serving), and the shortcut that appends
 /// take past both.
 ///
 /// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.

@@ -20,6 +20,7 @@ use super::query::Parsed;
 use super::stream_path::StreamPath;
 use super::{App, Call, frames, headers, links, read_session, sse};
 use crate::revocable::revocable;
+use crate::web::encoding::AcceptEncoding;
 use crate::web::failure::Failure;
 use crate::web::media::{self, Encoding, Protocol};
 use crate::web::reply;
@@ -181,9 +182,7 @@ fn accepted_compression(headers: &HeaderMap) -> Compression {
     if RequestKey::is_in(headers) {
         return Compression::None;
     }
-    let values = headers.get_all(header::ACCEPT_ENCODING).into_iter();
-    let offers: Vec<_> = values.filter_map(|value| value.to_str().ok()).collect();
-    Compression::from_accept_encoding(&offers.join(","))
+    AcceptEncoding::of(headers).preferred()
 }
 
 impl From<ScanError> for Failure {

@@ -10,7 +10,8 @@ use millrace_server_service::operations::types::ReadEvent;
 use millrace_server_service::operations::{Form, ReadSession, Rendering};
 use millrace_server_service::session::read::{self, Encode};
 
-use super::frames::{read_event, terminal};
+use super::frames::read_event;
+use crate::web::failure::terminal_frame;
 
 #[derive(Clone)]
 struct Frames(BudgetedCompression);
@@ -47,7 +48,7 @@ pub(super) async fn run(
         None => Ok(()),
         Some(error) => {
             frontend.session_failed((&error).into());
-            output.send(terminal(&error)).await
+            output.send(terminal_frame(&error)).await
         }
     }
 }

@@ -6,7 +6,7 @@
 //! Responses are not compressed: only an error that quotes the request is long enough to gain.
 
 use axum::extract::{FromRequestParts, Request, State};
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use millrace_api::name::StreamName;
@@ -15,8 +15,8 @@ use percent_encoding::percent_decode_str;
 use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{App, Call, Gateway, append, durable, routes};
-use crate::cutoff::{self, Cutoff};
-use crate::web::media::{self, ContentType};
+use crate::class::{Kind, RequestClass, Scope};
+use crate::web::cutoff::{self, Cutoff};
 use crate::web::{Guard, reply};
 
 pub struct Shortcut {
@@ -34,35 +34,39 @@ impl Shortcut {
         self.gateway.app.entrance.clusters().is_from_cluster(headers)
     }
 
-    /// Refuses the request, takes it and starts its handler, or leaves it for the router.
-    pub(crate) fn take(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
+    /// Refuses the request, takes it and starts its handler, or leaves it for the router. It settles the
+    /// class of a path that may be an alias.
+    pub(crate) fn take(
+        &self,
+        request: &mut Request,
+        class: &mut RequestClass,
+    ) -> Option<BoxFuture<'static, Response>> {
         if let Some(refusal) = self.guard.refusal(request) {
             return Some(Box::pin(std::future::ready(refusal)));
         }
-        durable::alias::resolve(request, &self.gateway.app);
-        if !request.headers().contains_key(header::AUTHORIZATION) {
-            return self.handler(request);
+        if class.scope == Scope::Alias {
+            durable::alias::resolve(request, &self.gateway.app);
+            *class = routes::classify_at(request.uri().path(), request);
         }
-        let (revocation, handler) = (cutoff::revocation(request), self.handler(request)?);
+        if !request.headers().contains_key(header::AUTHORIZATION) {
+            return self.handler(request, *class);
+        }
+        let (revocation, handler) = (cutoff::revocation(request), self.handler(request, *class)?);
         Some(Box::pin(Cutoff::new(revocation, handler, cutoff::http_answer)))
     }
 
-    fn handler(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
-        if request.method() != Method::POST
+    fn handler(&self, request: &mut Request, class: RequestClass) -> Option<BoxFuture<'static, Response>> {
+        if class.kind != Kind::Append
             || request.headers().contains_key(header::ORIGIN)
-            || !self.gateway.passes(request)
+            || !self.gateway.passes(request, class)
         {
             return None;
         }
-        let path = request.uri().path();
-        if durable::names_a_stream(path) {
+        if class.scope == Scope::Durable {
             let app = State(App::clone(&self.gateway.app));
             return Some(Box::pin(durable::serve(app, std::mem::take(request))));
         }
-        if media::content_type(request.headers()) == ContentType::S2s {
-            return None;
-        }
-        let name = percent_decode_str(routes::stream_of_records(path)?);
+        let name = percent_decode_str(routes::stream_of_records(request.uri().path())?);
         let stream = StreamName::new(name.decode_utf8().ok()?).ok()?;
         let (app, (mut parts, body)) = (self.gateway.app.clone(), std::mem::take(request).into_parts());
         Some(Box::pin(async move {

@@ -3,8 +3,6 @@
 //! A reader that began at the tail of an empty stream also resumes with a `reset`. A read with `count`, `bytes` or
 //! `until` that matches no record of the new stream stops without one.
 
-use std::time::Duration;
-
 use axum::extract::Query;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -25,12 +23,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::read::{json_capacity, parts};
 use super::{headers, links};
-use crate::listener::LAST_CALL;
-use crate::web::failure::{Failure, error_body};
-
-/// A stopping node ends no response that is younger than this. S2's TypeScript SDK gives up after three error events without
-/// a record, and each of its retries can reach the same node for as long as that keeps idle connections.
-pub(crate) const LIFETIME_MIN: Duration = LAST_CALL;
+use crate::class::Framing;
+use crate::web::failure::{Failure, error_event};
 
 /// The ID of the last event that a returning client has seen. `EventSource` polyfills send it in the query.
 pub(super) fn last_event_id(request: &Parts) -> Result<Option<LastEventId>, Failure> {
@@ -217,7 +211,7 @@ pub(super) async fn run(
             }
             Err(error) => {
                 frontend.session_failed((&error).into());
-                return output.send(failed(&error)).await;
+                return output.send(error_event(&error)).await;
             }
         }
     }
@@ -225,10 +219,14 @@ pub(super) async fn run(
         None => output.send(done()).await,
         Some(error) => {
             if frontend.drained().now_or_never().is_some() {
-                let _ = Box::pin(timeout_at(began + LIFETIME_MIN, frontend.aborted())).await;
+                let _ = Box::pin(timeout_at(
+                    began + Framing::Events.lifetime_min(),
+                    frontend.aborted(),
+                ))
+                .await;
             }
             frontend.session_failed((&error).into());
-            output.send(failed(&error)).await
+            output.send(error_event(&error)).await
         }
     }
 }
@@ -236,12 +234,6 @@ pub(super) async fn run(
 fn done() -> Bytes {
     let mut out = Vec::new();
     sse::write_done(&mut out);
-    out.into()
-}
-
-pub(crate) fn failed(error: &ServiceError) -> Bytes {
-    let mut out = Vec::new();
-    sse::write_error(&mut out, &error_body(error));
     out.into()
 }
 

@@ -134,11 +134,12 @@ mod tests {
     use crate::listener::routes::Routes;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const UNARY: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-    const EVENTS: &str = "GET / HTTP/1.1\r\nhost: x\r\naccept: text/event-stream\r\n\r\n";
-    const READS: &str = "GET / HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
-    const BOUNDED: &str = "GET /?seq_num=0&count=9 HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
-    const APPENDS: &str = "POST / HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
+    const UNARY: &str = "GET /v1/streams/s/records HTTP/1.1\r\nhost: x\r\n\r\n";
+    const EVENTS: &str = "GET /v1/streams/s/records HTTP/1.1\r\nhost: x\r\naccept: text/event-stream\r\n\r\n";
+    const READS: &str = "GET /v1/streams/s/records HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
+    const BOUNDED: &str =
+        "GET /v1/streams/s/records?seq_num=0&count=9 HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
+    const APPENDS: &str = "POST /v1/streams/s/records HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
 
     /// Each response is a session that is silent for ten seconds.
     fn connect() -> (DuplexStream, Arc<Peer>) {
@@ -151,7 +152,7 @@ mod tests {
             });
             ([("content-type", content_type)], Body::from_stream(body))
         };
-        let routes = Routes::new(Router::new().route("/", any(slow)), None);
+        let routes = Routes::new(Router::new().fallback(any(slow)), None);
         let (peer, (client, server)) = (Peer::alone(), duplex(64 * 1024));
         tokio::spawn(serve(server, routes, peer.clone(), 75 * SECOND));
         (client, peer)

@@ -37,9 +37,10 @@ use super::peer::{Busy, Peer};
 use super::probe::Probe;
 use super::routes::Routes;
 use super::{hangup, last_call, observe};
+use crate::class::{Kind, RequestClass};
 use crate::web::client_close::ClientClose;
 use crate::web::failure::Failure;
-use crate::web::media::{self, Protocol};
+use crate::web::media;
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
 pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -116,7 +117,7 @@ struct Connection<T> {
 /// What a connection and its read session tell each other.
 #[derive(Default)]
 struct Reader {
-    /// The latest request is for a read session, is a claim, or is a change that is held.
+    /// The latest request may wait for long, or is a change that is held.
     is_watched: AtomicBool,
     /// The client has closed its side.
     has_closed: Arc<AtomicBool>,
@@ -135,8 +136,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
     async fn serve_requests(&self, io: &mut Shared<T>) -> hyper::Result<Option<Box<Follower>>> {
         let persistence = Persistence::new(self.idle_timeout);
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
-            let busy = self.peer.begin(&mut request);
-            answer(&self.routes, persistence.clone(), busy, &self.reader, request)
+            let (busy, class) = self.peer.begin(&mut request);
+            answer(
+                &self.routes,
+                persistence.clone(),
+                busy,
+                class,
+                &self.reader,
+                request,
+            )
         });
         let mut http = Builder::new()
             .timer(HeadTimer::new(self.idle_timeout))
@@ -200,14 +208,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection<T> {
     }
 }
 
-fn is_read_session(request: &hyper::Request<Incoming>) -> bool {
-    // Durable Streams clients ask for one in the query.
-    let is_live = |query: &str| query.split('&').any(|pair| pair.starts_with("live="));
-    request.method() == Method::GET
-        && (!matches!(media::read_protocol(request.headers()), Protocol::Unary(_))
-            || request.uri().query().is_some_and(is_live))
-}
-
 type ResponseFuture = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
 
 /// What an answer says about the future of its connection. HTTP/1.1 cannot close a connection without the chance that a
@@ -252,25 +252,27 @@ fn answer(
     routes: &Routes,
     persistence: Persistence,
     busy: Busy,
+    class: RequestClass,
     reader: &Arc<Reader>,
     mut request: hyper::Request<Incoming>,
 ) -> ResponseFuture {
     let stays = asks_to_stay(&request);
     let is_heavy = extra_head_bytes(request.uri(), request.headers()) > KEPT_HEAD_BYTES_MAX;
     let has_chunks = request.version() != Version::HTTP_10;
-    let is_read = is_read_session(&request);
-    let is_claim = crate::http::is_claim(request.method(), request.uri().path());
     let is_held_change = routes.is_holding() && !request.method().is_safe();
     reader
         .is_watched
-        .store(is_read || is_claim || is_held_change, Ordering::Relaxed);
-    let claimant = is_claim.then(|| ClientClose(reader.has_closed.clone()));
-    if is_read || is_held_change {
+        .store(class.kind.waits() || is_held_change, Ordering::Relaxed);
+    let claimant = class
+        .kind
+        .holds_lease()
+        .then(|| ClientClose(reader.has_closed.clone()));
+    if class.kind.waits() || is_held_change {
         request
             .extensions_mut()
             .insert(ClientClose(reader.has_closed.clone()));
     }
-    let probed = is_read.then(|| (request.uri().clone(), reader.has_closed.clone()));
+    let probed = (class.kind == Kind::Follow).then(|| (request.uri().clone(), reader.has_closed.clone()));
     let reader = (request.method() == Method::GET && request.body().is_end_stream()).then(|| reader.clone());
     let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
     let request = request.map(|inner| {
@@ -279,7 +281,7 @@ fn answer(
             read: read.clone(),
         })
     });
-    let handler = routes.call(request);
+    let handler = routes.call(request, class);
     Box::pin(async move {
         let mut response = match claimant {
             Some(close) => tokio::select! {

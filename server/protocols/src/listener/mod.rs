@@ -58,16 +58,13 @@ use self::routes::Routes;
 use self::sniff::Sniffed;
 use self::split_head::SplitHeadLimited;
 use self::stall::Impatient;
+use crate::class::LAST_CALL;
 use crate::http::Shortcut;
 
 /// Time for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept. The cause may be one connection, or a temporary lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long idle connections are kept after a stop has begun. A request that was on its way is still answered, and the
-/// answer says that the connection ends. A client that finds a closed connection does not know whether its request was
-/// applied.
-pub(crate) const LAST_CALL: Duration = Duration::from_millis(500);
 
 /// A port that is served. Dropping this closes the port and all connections.
 pub struct Server {

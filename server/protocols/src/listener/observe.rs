@@ -1,46 +1,29 @@
 //! What the metrics and the access log learn from the head of a request and from its response.
 
-use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Version};
 use millrace_api::error::ErrorCode;
 use millrace_api::grpc::decode_status_details;
 use millrace_api::grpc::error_detail::Reason;
-use millrace_server_service::clusters::PEER_PATH;
 use millrace_server_service::traffic::{Action, Code, Exchange, Protocol};
 use tonic::Status;
 
-use crate::grpc;
-use crate::web::PROBES;
+use crate::class::{Framing, RequestClass};
+use crate::web::media;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// `None` for what is no traffic of the API: health checks, scrapes, reflection, CORS preflights and the console's files.
-///
-/// Of the HTTP routes it knows those with records. The others name their operation once they are routed.
-pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
-    let (path, headers, method) = (request.uri().path(), request.headers(), request.method());
-    let http = match request.version() {
-        Version::HTTP_2 => Protocol::Http2,
-        _ => Protocol::Http1,
+/// `None` for a request that is not counted.
+pub(super) fn labels<B>(request: &Request<B>, class: RequestClass) -> Option<(Action, Protocol)> {
+    let protocol = match class.framing {
+        Some(Framing::S2s) => Protocol::S2s,
+        Some(Framing::Events | Framing::DurableEvents) => Protocol::Sse,
+        Some(Framing::Grpc) => Protocol::Grpc,
+        // A call of an unknown service.
+        None if class.operation.is_none() && media::is_grpc(request.headers()) => Protocol::Grpc,
+        None | Some(Framing::Content) if request.version() == Version::HTTP_2 => Protocol::Http2,
+        None | Some(Framing::Content) => Protocol::Http1,
     };
-    if let Some(labels) = crate::http::classify(request, http).or_else(|| grpc::classify(path)) {
-        return Some(labels);
-    }
-    let is_preflight =
-        method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    if PROBES.contains(&path)
-        || path == PEER_PATH
-        || is_preflight
-        || path.starts_with("/grpc.")
-        || path.starts_with("/console/")
-    {
-        return None;
-    }
-    let protocol = if grpc::is_grpc(headers) {
-        Protocol::Grpc
-    } else {
-        http
-    };
-    Some((Action::Other, protocol))
+    Some((class.action()?, protocol))
 }
 
 /// The head of the response is ready.
@@ -92,6 +75,7 @@ fn grpc_code(headers: &HeaderMap) -> Code {
 #[cfg(test)]
 mod tests {
     use axum::response::IntoResponse;
+    use http::header;
     use millrace_api::access::Operation;
     use millrace_api::name::FencingToken;
     use millrace_api::position::StreamPosition;
@@ -100,7 +84,6 @@ mod tests {
 
     use super::*;
     use crate::web::failure::Failure;
-    use crate::web::media;
 
     #[test]
     fn an_error_has_the_same_code_over_http_and_grpc() {
@@ -128,6 +111,7 @@ mod tests {
 
     #[test]
     fn requests_are_classified_by_their_heads() {
+        let classify = |request: &Request<()>| labels(request, crate::router::classify(request));
         let of = |method: &str, path: &str, content_type: &str| {
             let request = Request::builder().method(method).uri(path);
             classify(&request.header("content-type", content_type).body(()).unwrap())

@@ -18,6 +18,8 @@ use super::cut_log::CutLog;
 use super::long_head::Slot;
 use super::observe;
 use super::stall::Congestion;
+use crate::class::RequestClass;
+use crate::router;
 
 pub(super) struct Peer {
     pub(super) addr: SocketAddr,
@@ -92,9 +94,10 @@ impl Peer {
         )
     }
 
-    /// Counts a request, and gives it its context.
-    pub(super) fn begin<B>(self: &Arc<Self>, request: &mut Request<B>) -> Busy {
-        let exchange = match (&self.traffic, observe::classify(request)) {
+    /// Classifies and counts a request, and gives it its context.
+    pub(super) fn begin<B>(self: &Arc<Self>, request: &mut Request<B>) -> (Busy, RequestClass) {
+        let class = router::classify(request);
+        let exchange = match (&self.traffic, observe::labels(request, class)) {
             (Some(traffic), Some((action, protocol))) => {
                 Exchange::begin(traffic, self.addr.ip(), action, protocol)
             }
@@ -106,7 +109,7 @@ impl Peer {
         let mut activity = self.activity.lock();
         activity.requests += 1;
         activity.since = Instant::now();
-        Busy(self.clone(), exchange)
+        (Busy(self.clone(), exchange), class)
     }
 
     /// Counts an HTTP/1 request whose head was malformed or too large.

@@ -16,14 +16,13 @@ use futures::{FutureExt, StreamExt, stream};
 use http::HeaderMap;
 use http_body_util::BodyExt;
 use millrace_server_base::memory::{Budget, Lease, extra_head_bytes};
-use millrace_server_service::clusters::PEER_PATH;
 use millrace_server_service::context::RequestContext;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tower::Service;
 
+use crate::class::{Kind, RequestClass};
 use crate::http::Shortcut;
-use crate::web::PROBES;
 use crate::web::client_close::ClientClose;
 
 /// The state of a request that waits, without its body.
@@ -47,10 +46,9 @@ impl Hold {
         }
     }
 
-    fn admit(&self, request: &Request) -> Option<Lease> {
-        let path = request.uri().path();
+    fn admit(&self, request: &Request, class: RequestClass) -> Option<Lease> {
         // Two clusters that start together would wait for each other's calls.
-        if PROBES.contains(&path) || path.starts_with("/grpc.health.") || path == PEER_PATH {
+        if class.kind == Kind::Probe {
             return None;
         }
         let bytes = HELD_REQUEST_BYTES + extra_head_bytes(request.uri(), request.headers());
@@ -94,10 +92,10 @@ impl Routes {
     }
 
     /// Boxed, so that the task of a long session keeps no room for its handler.
-    pub(super) fn call(&self, request: Request) -> BoxFuture<'static, Response> {
+    pub(super) fn call(&self, request: Request, class: RequestClass) -> BoxFuture<'static, Response> {
         let hold = self.0.hold.as_ref().filter(|_| self.0.second.get().is_none());
-        let Some((hold, lease)) = hold.and_then(|it| Some((it, it.admit(&request)?))) else {
-            return self.call_now(request);
+        let Some((hold, lease)) = hold.and_then(|it| Some((it, it.admit(&request, class)?))) else {
+            return self.call_now(request, class);
         };
         let (routes, ended) = (
             self.clone(),
@@ -108,24 +106,28 @@ impl Routes {
             let Some(close) = close.filter(|_| !request.method().is_safe()) else {
                 let _ = ended.await;
                 drop(lease);
-                return routes.call_now(request).await;
+                return routes.call_now(request, class).await;
             };
             let (parts, body) = request.into_parts();
             match hold_change(body, lease, &close, ended).await {
-                Some(body) => routes.call_now(Request::from_parts(parts, body)).await,
+                Some(body) => routes.call_now(Request::from_parts(parts, body), class).await,
                 // A client that has only closed its side learns that nothing was applied.
                 None => route(&routes.0.first, Request::from_parts(parts, Body::empty())).await,
             }
         })
     }
 
-    fn call_now(&self, mut request: Request) -> BoxFuture<'static, Response> {
+    fn call_now(&self, mut request: Request, mut class: RequestClass) -> BoxFuture<'static, Response> {
         let (router, shortcut) = match self.0.second.get() {
             Some((router, shortcut)) => (router, shortcut.as_ref()),
             None => (&self.0.first, None),
         };
-        let taken = shortcut.and_then(|it| it.take(&mut request));
-        taken.unwrap_or_else(|| route(router, request))
+        let taken = shortcut.and_then(|it| it.take(&mut request, &mut class));
+        taken.unwrap_or_else(|| {
+            // Only now, because it allocates.
+            request.extensions_mut().insert(class);
+            route(router, request)
+        })
     }
 }
 
@@ -191,6 +193,7 @@ impl AsRef<[u8]> for Counted {
 mod tests {
     use futures::poll;
     use http::StatusCode;
+    use millrace_server_service::clusters::PEER_PATH;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::time::sleep;
 
@@ -210,8 +213,9 @@ mod tests {
     }
 
     fn send(routes: &Routes, path: &str) -> impl Future<Output = u16> + Unpin + use<> {
-        let request = http::Request::get(path).body(Body::empty()).unwrap();
-        routes.call(request).map(|it| it.status().as_u16())
+        let request = http::Request::post(path).body(Body::empty()).unwrap();
+        let class = crate::router::classify(&request);
+        routes.call(request, class).map(|it| it.status().as_u16())
     }
 
     #[tokio::test(start_paused = true)]

@@ -403,7 +403,7 @@ async fn requests_that_a_starting_node_refuses_are_counted() {
         origins: crate::web::Origins::None,
         with_credentials: false,
     };
-    let starting = crate::web::starting(Lifecycle::default(), cors);
+    let starting = crate::router::starting(Lifecycle::default(), cors);
     let (limits, traffic) = (ConnectionLimits::default(), Traffic::new(None));
     let server = Server::start_for_clients(
         listener.unwrap(),

@@ -27,22 +27,22 @@ use millrace_server_base::memory::Held;
 use millrace_server_service::cipher::RequestKey;
 use tower::{Layer, Service};
 use tower_http::CompressionLevel;
-use tower_http::compression::predicate::{And, NotForContentType, Predicate, SizeAbove};
+use tower_http::compression::predicate::{And, Predicate, SizeAbove};
 use tower_http::compression::{Compression, CompressionBody, ResponseFuture};
 
+use super::encoding::AcceptEncoding;
 use super::failure::Failure;
-use super::media::{self, ContentType};
-use crate::http::durable;
+use crate::class::{Kind, RequestClass, Scope};
 
 /// Shorter replies are not compressed.
 const COMPRESS_ABOVE: u16 = 1024;
 
 const YAML: &str = "application/yaml";
 
-type Which = And<And<And<SizeAbove, NotForContentType>, NotForContentType>, WithinBudget>;
+type Which = And<SizeAbove, WithinBudget>;
 
 #[derive(Clone)]
-pub(super) struct WithinBudget(BudgetedCompression);
+pub(crate) struct WithinBudget(BudgetedCompression);
 
 impl Predicate for WithinBudget {
     fn should_compress<B: http_body::Body>(&self, response: &http::Response<B>) -> bool {
@@ -50,37 +50,11 @@ impl Predicate for WithinBudget {
     }
 }
 
-/// The most expensive coding that the library may choose. It prefers zstd unless the offers have weights.
-fn charged_as(headers: &HeaderMap) -> Coding {
-    let offers = |text: &[u8]| {
-        let mut lines = headers.get_all(header::ACCEPT_ENCODING).iter();
-        lines.any(|it| {
-            it.as_bytes()
-                .windows(text.len())
-                .any(|it| it.eq_ignore_ascii_case(text))
-        })
-    };
-    if offers(b"gzip") && (offers(b";") || accepted(headers) != Coding::Zstd) {
-        Coding::Gzip
-    } else if offers(b"zstd") {
-        Coding::Zstd
-    } else {
-        Coding::None
-    }
-}
-
-fn accepted(headers: &HeaderMap) -> Coding {
-    let offers = headers
-        .get(header::ACCEPT_ENCODING)
-        .and_then(|it| it.to_str().ok());
-    offers.map_or(Coding::None, Coding::from_accept_encoding)
-}
-
 /// Serves a file that needs no token, and so is compressed only once.
 pub fn yaml_file(text: &'static str) -> MethodRouter {
     let cache = Arc::<[OnceLock<Option<Bytes>>; 2]>::default();
     get(move |headers: HeaderMap| {
-        let (plain, coding) = (Bytes::from(text), accepted(&headers));
+        let (plain, coding) = (Bytes::from(text), AcceptEncoding::of(&headers).preferred());
         let cached = |index: usize, name| {
             let bytes = cache[index].get_or_init(|| compress(&[text.into()], text.len(), coding));
             Some(([(header::CONTENT_ENCODING, name)], bytes.clone()?))
@@ -98,7 +72,7 @@ pub fn yaml_file(text: &'static str) -> MethodRouter {
 
 /// Wraps a service in [`Compress`].
 #[derive(Clone)]
-pub(super) struct CompressLayer(pub CompressionBudget);
+pub(crate) struct CompressLayer(pub CompressionBudget);
 
 impl<S> Layer<S> for CompressLayer {
     type Service = Compress<S>;
@@ -110,7 +84,7 @@ impl<S> Layer<S> for CompressLayer {
 
 /// Compresses the replies of a service, except those of sessions.
 #[derive(Clone)]
-pub(super) struct Compress<S>(S, CompressionBudget);
+pub(crate) struct Compress<S>(S, CompressionBudget);
 
 impl<S> Service<Request> for Compress<S>
 where
@@ -125,23 +99,20 @@ where
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        if media::content_type(request.headers()) == ContentType::S2s
-            || durable::is_route(request.uri().path())
-            || RequestKey::is_in(request.headers())
-        {
+        let is_exempt = |it: &RequestClass| {
+            matches!(it.kind, Kind::Follow | Kind::AppendSession) || it.scope == Scope::Durable
+        };
+        if request.extensions().get().is_some_and(is_exempt) || RequestKey::is_in(request.headers()) {
             return Either::Left(self.0.call(request));
         }
-        let coding = charged_as(request.headers());
+        let coding = AcceptEncoding::of(request.headers()).preferred();
         // It borrows the service, because a second copy would be cloned for every request.
         let mut compression = Compression::new(&mut self.0)
+            .gzip(coding == Coding::Gzip)
+            .zstd(coding == Coding::Zstd)
             // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
             .quality(CompressionLevel::Precise(2))
-            .compress_when(
-                SizeAbove::new(COMPRESS_ABOVE + 1)
-                    .and(NotForContentType::SSE)
-                    .and(NotForContentType::const_new(YAML))
-                    .and(WithinBudget(self.1.limit(coding))),
-            );
+            .compress_when(SizeAbove::new(COMPRESS_ABOVE + 1).and(WithinBudget(self.1.limit(coding))));
         Either::Right(compression.call(request).and_then(finish as Finish))
     }
 }
@@ -183,7 +154,7 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::web::reply;
+    use crate::web::{media, reply};
 
     #[tokio::test(start_paused = true)]
     async fn replies_beyond_the_compression_budget_are_sent_uncompressed() {

@@ -9,9 +9,8 @@ use millrace_server_service::auth::Auth;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
 use super::{headers, hosts, media};
-use crate::http::durable;
 
-/// Response headers that scripts of other origins may read.
+/// Response headers that scripts of other origins may read, besides those of a protocol.
 const EXPOSED_HEADERS: [HeaderName; 3] = [
     headers::PROVISION_RESULT,
     headers::RETRY_AFTER_MS,
@@ -58,7 +57,7 @@ impl Origins {
 }
 
 /// `None` if no origin is allowed. A refused preflight gets every header but `access-control-allow-origin`.
-pub(super) fn layer(cors: Cors, auth: Auth) -> Option<CorsLayer> {
+pub(crate) fn layer(cors: Cors, auth: Auth, exposed: &[HeaderName]) -> Option<CorsLayer> {
     let origins = match cors.origins {
         Origins::None => return None,
         Origins::Loopback => AllowOrigin::predicate(move |origin, _| {
@@ -74,7 +73,7 @@ pub(super) fn layer(cors: Cors, auth: Auth) -> Option<CorsLayer> {
         .allow_credentials(cors.with_credentials)
         .allow_methods(AllowMethods::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([&EXPOSED_HEADERS[..], &durable::EXPOSED_HEADERS].concat());
+        .expose_headers([&EXPOSED_HEADERS[..], exposed].concat());
     Some(layer)
 }
 

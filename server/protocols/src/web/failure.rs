@@ -1,10 +1,11 @@
-//! Errors as HTTP responses.
+//! Errors as HTTP responses, and as the ends of sessions.
 
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConditionFailed, ErrorBody, TailResponse};
-use millrace_api::sse;
+use millrace_api::{s2s, sse};
 use millrace_server_base::error::{IMPORTING_MESSAGE, ServiceError};
 use millrace_server_service::traffic::Code;
 
@@ -61,9 +62,7 @@ impl Failure {
     /// The error as a server-sent event with status 200. A browser's EventSource reconnects after that, but gives up for
     /// good after an error status.
     pub fn into_event(self) -> Response {
-        let mut event = Vec::new();
-        sse::write_error(&mut event, &error_body(&self.error));
-        let mut response = reply::stream(media::EVENT_STREAM, event.into());
+        let mut response = reply::stream(media::EVENT_STREAM, error_event(&self.error).into());
         response.extensions_mut().insert(Code::from(&self.error));
         response
     }
@@ -153,6 +152,26 @@ pub(crate) fn error_body(error: &ServiceError) -> Vec<u8> {
         ServiceError::SeqNumMismatch { next } => json::to_vec(&ConditionFailed::SeqNumMismatch(*next)),
         ServiceError::ReadPastTail { tail } => json::to_vec(&TailResponse { tail: *tail }),
     }
+}
+
+/// The last frame of a session that failed.
+pub(crate) fn terminal_frame(error: &ServiceError) -> Bytes {
+    s2s::encode_terminal(error.status(), &error_body(error)).expect("error bodies are short")
+}
+
+/// The last event of a session that failed.
+pub(crate) fn error_event(error: &ServiceError) -> Bytes {
+    let mut out = Vec::new();
+    sse::write_error(&mut out, &error_body(error));
+    out.into()
+}
+
+pub(crate) fn grpc_trailers(status: &tonic::Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    status
+        .add_header(&mut trailers)
+        .expect("a status is escaped where a header cannot hold it");
+    trailers
 }
 
 #[cfg(test)]

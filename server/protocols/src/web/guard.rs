@@ -14,8 +14,7 @@ use millrace_server_service::clusters::CREDENTIAL;
 use super::cors::Origins;
 use super::failure::Failure;
 use super::hosts::LocalHosts;
-use super::{operate, reply};
-use crate::grpc;
+use super::{media, operate, reply};
 
 const FOREIGN_HOST: &str = "this node has no authentication and does not answer under this host name; use localhost or \
                             an IP address (a proxy can send that as Host), list https://NAME in cors-origins, or set \
@@ -49,7 +48,7 @@ impl Guard {
             return None;
         }
         let error = ServiceError::new(ErrorCode::PermissionDenied, why);
-        Some(if grpc::is_grpc(request.headers()) {
+        Some(if media::is_grpc(request.headers()) {
             Refusal::from(error).into_response()
         } else {
             reply::uncached(Failure::from(error).into_response())

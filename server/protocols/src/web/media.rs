@@ -67,6 +67,12 @@ pub(crate) fn content_type(headers: &HeaderMap) -> ContentType {
     }
 }
 
+/// Whether a request was made by a gRPC client.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
 /// S2S by the content type, also on GET. Otherwise the accepted type decides.
 pub(crate) fn read_protocol(headers: &HeaderMap) -> Protocol {
     if content_type(headers) == ContentType::S2s {
@@ -126,7 +132,7 @@ fn accepted<T>(headers: &HeaderMap, served: impl Fn(&str) -> Option<T>) -> Optio
 }
 
 /// Zero means "anything but this".
-fn weight(range: &str) -> f32 {
+pub(super) fn weight(range: &str) -> f32 {
     let weights = range.split(';').skip(1).filter_map(|parameter| {
         let (name, value) = parameter.split_once('=')?;
         name.trim().eq_ignore_ascii_case("q").then_some(value.trim())
@@ -135,7 +141,7 @@ fn weight(range: &str) -> f32 {
     given.unwrap_or(1.0)
 }
 
-fn essence(value: &str) -> &str {
+pub(super) fn essence(value: &str) -> &str {
     value.split(';').next().unwrap_or_default().trim()
 }
 

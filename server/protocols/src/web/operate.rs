@@ -1,19 +1,24 @@
 //! Endpoints for operators and load balancers, outside the API.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::get;
+use futures::future::BoxFuture;
 use millrace_api::access::Operation;
+use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::lifecycle::condition::Unready;
+use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
 use millrace_server_service::context::RequestContext;
 
 use super::failure::Failure;
-use super::{App, media, reply};
+use super::{Exposition, media, reply};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -21,16 +26,26 @@ const HEALTH: &str = "/health";
 const PING: &str = "/ping";
 const READYZ: &str = "/readyz";
 const LIVEZ: &str = "/livez";
-pub(super) const METRICS: &str = "/metrics";
-/// Requests to these paths are left out of the metrics and the access log.
-pub(crate) const PROBES: [&str; 5] = [HEALTH, PING, READYZ, LIVEZ, METRICS];
+pub(crate) const METRICS: &str = "/metrics";
 
-pub(super) fn is_health_check(path: &str) -> bool {
+/// Gives the JSON of `/v1/cell`.
+pub type CellOverview = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, ServiceError>> + Send + Sync>;
+
+/// The state of the handlers for operators.
+#[derive(Clone)]
+pub(crate) struct App {
+    pub entrance: Entrance,
+    pub metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
+    pub metrics_need_token: bool,
+    pub overview: CellOverview,
+}
+
+pub(crate) fn is_health_check(path: &str) -> bool {
     [HEALTH, PING, READYZ, LIVEZ].contains(&path) || path.starts_with("/grpc.health.")
 }
 
 /// The health checks. They need nothing but the node's state, so they are served during startup, too.
-pub(super) fn probes(lifecycle: Lifecycle, auth: Auth) -> Router {
+pub(crate) fn probes(lifecycle: Lifecycle, auth: Auth) -> Router {
     Router::new()
         .route(HEALTH, get(health))
         .route(PING, get(health))
@@ -85,7 +100,7 @@ async fn livez(State(lifecycle): State<Lifecycle>) -> Response {
 }
 
 /// `GET /v1/cell`
-pub(super) async fn cell(State(app): State<App>, request: Parts) -> Result<Response, Failure> {
+pub(crate) async fn cell(State(app): State<App>, request: Parts) -> Result<Response, Failure> {
     let access = app
         .entrance
         .authenticate(&request, Some(Operation::AccountMetrics))
@@ -98,7 +113,7 @@ pub(super) async fn cell(State(app): State<App>, request: Parts) -> Result<Respo
     Ok(reply::counted(&access.responses(), media::JSON, report)?)
 }
 
-pub(super) async fn metrics(State(app): State<App>, request: Parts) -> Result<Response, Failure> {
+pub(crate) async fn metrics(State(app): State<App>, request: Parts) -> Result<Response, Failure> {
     if app.metrics_need_token || app.entrance.auth.guards_metrics() {
         let admitted = app
             .entrance

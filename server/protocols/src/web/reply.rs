@@ -124,7 +124,7 @@ impl http_body::Body for Parts {
 }
 
 /// Joins the `Vary` lines of a handler and of CORS. The cache of nginx before 1.23 heeds only the last line.
-pub(super) fn with_one_vary(mut response: Response) -> Response {
+pub(crate) fn with_one_vary(mut response: Response) -> Response {
     let lines = response.headers().get_all(header::VARY);
     if lines.iter().nth(1).is_some() {
         let mut names = Vec::new();

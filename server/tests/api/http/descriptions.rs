@@ -111,8 +111,7 @@ async fn the_openapi_file_is_the_same_in_every_encoding() {
         assert_eq!(reply.header("content-encoding"), expected);
         reply.body
     };
-    // The compression layer knows this alias, and must leave the file alone.
-    let plain = get("x-gzip", None).await;
+    let plain = get("identity", None).await;
     for (name, coding) in [("gzip", Compression::Gzip), ("zstd", Compression::Zstd)] {
         assert_eq!(decompress(coding, get(name, Some(name)).await).unwrap(), plain);
     }

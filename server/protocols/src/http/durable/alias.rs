@@ -38,7 +38,7 @@ pub(super) fn name_in(path: &str) -> Option<&str> {
 }
 
 /// Whether the path and the headers allow for an alias. The host name can still make it a request of S2's API.
-pub(crate) fn is_possible<B>(request: &http::Request<B>) -> bool {
+pub(in crate::http) fn is_possible<B>(request: &http::Request<B>) -> bool {
     let agent = || request.headers().get(header::USER_AGENT);
     name_in(request.uri().path()).is_some()
         && !agent().is_some_and(|it| it.as_bytes().starts_with(b"s2-"))
@@ -46,9 +46,9 @@ pub(crate) fn is_possible<B>(request: &http::Request<B>) -> bool {
         && request.method() != Method::PATCH
 }
 
-/// Changes the path of such a request. One that another cluster forwards has been changed there.
+/// Changes the path of a request that [may](is_possible) have one. One that another cluster forwards has been changed there.
 pub(in crate::http) fn resolve(request: &mut Request, app: &App) {
-    if !is_possible(request) || request.headers().contains_key(CREDENTIAL) {
+    if request.headers().contains_key(CREDENTIAL) {
         return;
     }
     let (mut parts, body) = std::mem::take(request).into_parts();

@@ -3,13 +3,9 @@
 //! Each page gets a compressor of its own, so a stalled reader holds only a checksum. The trailer follows only the last page.
 //! Browsers accept a stream without it, so it does not replace the other signs of a cut.
 
-use axum::http::header;
-use axum::http::request::Parts;
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use millrace_api::s2s::Compression as Coding;
 use millrace_server_base::compression_budget::CompressionBudget;
-
-use crate::forward::Envelope;
 
 /// Shorter responses and pages are not compressed.
 pub(super) const COMPRESS_ABOVE: usize = 1024;
@@ -17,18 +13,6 @@ pub(super) const COMPRESS_ABOVE: usize = 1024;
 const LEVEL: u32 = 2;
 /// Deflate, without a name or time, from an unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-
-pub(crate) fn is_accepted(request: &Parts) -> bool {
-    if let Some(envelope) = request.extensions.get::<Envelope>() {
-        // The header can only be that of a proxy between the locations.
-        return envelope.accepts_gzip;
-    }
-    let lines = request.headers.get_all(header::ACCEPT_ENCODING).iter();
-    let mut offers = lines
-        .filter_map(|it| it.to_str().ok())
-        .flat_map(|it| it.split(','));
-    offers.any(|offer| Coding::from_accept_encoding(offer) == Coding::Gzip)
-}
 
 pub(super) struct Gzip {
     budget: CompressionBudget,

@@ -3,11 +3,11 @@
 //! The basin never comes from a header, which caches would overlook.
 
 pub(super) mod alias;
-pub(crate) mod gzip;
+mod gzip;
 mod headers;
 mod ingest;
 mod read;
-pub(crate) mod sse;
+mod sse;
 mod write;
 
 use std::time::Duration;
@@ -24,7 +24,7 @@ use millrace_server_service::operations::durable::DurableError;
 use percent_encoding::percent_decode_str;
 
 pub(crate) use self::headers::EXPOSED_HEADERS;
-pub(crate) use self::read::{asks_for_events, is_direct};
+pub(super) use self::read::classify as classify_read;
 use super::{App, Call, basin, links};
 use crate::web::failure::Failure;
 use crate::web::reply;
@@ -45,15 +45,6 @@ struct StreamRequest {
     parts: Parts,
     basin: BasinName,
     stream: StreamName,
-}
-
-pub(crate) fn is_route(path: &str) -> bool {
-    split_path(path).is_some()
-}
-
-/// Whether the router would find a route for the path: it matches no empty part.
-pub(super) fn names_a_stream(path: &str) -> bool {
-    split_path(path).is_some_and(|(basin, name)| basin != Some("") && !name.is_empty())
 }
 
 /// The basin, if the path has one, and the escaped name of the stream.

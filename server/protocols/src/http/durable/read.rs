@@ -25,10 +25,11 @@ use serde::Deserialize;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use super::gzip::{self, COMPRESS_ABOVE, Gzip};
+use super::gzip::{COMPRESS_ABOVE, Gzip};
 use super::headers::{self, set};
 use super::{StreamRequest, sse};
-use crate::forward::Envelope;
+use crate::class::{Framing, Kind};
+use crate::forward;
 use crate::revocable::revocable;
 use crate::web::client_close::ClientClose;
 use crate::web::failure::Failure;
@@ -53,8 +54,13 @@ enum Live {
     Sse,
 }
 
-pub(crate) fn asks_for_events(uri: &Uri) -> bool {
-    uri.query().is_some() && Query::<ReadQuery>::try_from_uri(uri).is_ok_and(|it| it.live == Some(Live::Sse))
+/// The kind and the framing of a `GET`. Its handler refuses a malformed query.
+pub(in crate::http) fn classify(uri: &Uri) -> (Kind, Framing) {
+    match Query::<ReadQuery>::try_from_uri(uri).ok().and_then(|it| it.live) {
+        None => (Kind::Read, Framing::Content),
+        Some(Live::LongPoll) => (Kind::Follow, Framing::Content),
+        Some(Live::Sse) => (Kind::Follow, Framing::DurableEvents),
+    }
 }
 
 pub(super) async fn respond(request: &StreamRequest) -> Result<Response, Failure> {
@@ -191,18 +197,7 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
 /// In HTTP/1.0 only a TCP reset shows a cut, and relays such as Docker's port proxy do not pass that on. HAProxy 2.6 ends
 /// an HTTP/2 client's response normally, which only the parser of a JSON array notices.
 fn may_hide_a_cut(request: &Parts, is_json: bool) -> bool {
-    request.version == Version::HTTP_10 || !(is_json || is_direct(request))
-}
-
-/// Whether the request is known not to come from HAProxy, which by default adds no header of its own. But it never sends
-/// `Connection: keep-alive` in HTTP/1.1, as browsers and the npm and Python clients do.
-pub(crate) fn is_direct(request: &Parts) -> bool {
-    if let Some(envelope) = request.extensions.get::<Envelope>() {
-        return envelope.is_direct;
-    }
-    let connection = request.headers.get(header::CONNECTION);
-    connection.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"keep-alive"))
-        && !request.headers.contains_key("x-forwarded-for")
+    request.version == Version::HTTP_10 || !(is_json || forward::is_direct(request))
 }
 
 enum Measured {
@@ -240,7 +235,7 @@ async fn measure(
 
 /// Not an encrypted stream, where the compressed length would tell an observer about the content.
 fn may_compress(request: &StreamRequest, reader: &Reader) -> bool {
-    !is_binary(reader) && !reader.state.is_encrypted() && gzip::is_accepted(&request.parts)
+    !is_binary(reader) && !reader.state.is_encrypted() && forward::accepts_gzip(&request.parts)
 }
 
 /// Compresses a complete body if that is allowed and makes it shorter.

@@ -29,6 +29,7 @@ use super::headers::{self, set};
 use super::read::{
     Content, has_content, is_binary, may_end_within_append, next_page, next_page_unless, note_failure, send,
 };
+use crate::class::Framing;
 use crate::http::sse::last_event_id_in_query;
 use crate::revocable::revocable;
 use crate::web::failure::Failure;
@@ -36,10 +37,6 @@ use crate::web::{media, reply};
 
 /// The protocol asks for this, so that a CDN can join the readers of a stream again.
 const RESPONSE_LIFETIME: Duration = Duration::from_secs(60);
-
-/// A stopping node ends no response that is younger than this. After three responses in a row that last under a second, the npm
-/// client ends the stream silently.
-pub(crate) const LIFETIME_MIN: Duration = Duration::from_millis(1100);
 
 /// What an `EventSource` sends back when it reconnects to its first URL. It is also a valid offset.
 #[derive(Clone, Copy)]
@@ -194,7 +191,11 @@ impl Follower {
         }
         if !self.events.is_closed && self.access.drained().now_or_never().is_some() {
             let began = self.lifetime.deadline() - RESPONSE_LIFETIME;
-            let _ = Box::pin(timeout_at(began + LIFETIME_MIN, self.access.aborted())).await;
+            let _ = Box::pin(timeout_at(
+                began + Framing::DurableEvents.lifetime_min(),
+                self.access.aborted(),
+            ))
+            .await;
         }
         self.events.unfinished.map_or(Ok(()), |_| Err(Broken))
     }

@@ -33,9 +33,9 @@ pub(super) fn answer(
     mut respond: SendResponse<Outgoing>,
     counted: Option<Lease>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let busy = peer.begin(&mut request);
+    let (busy, class) = peer.begin(&mut request);
     let if_stalled = reason_if_stalled(&request);
-    let mut handler = routes.call(request);
+    let mut handler = routes.call(request, class);
     async move {
         let exchange = busy.exchange();
         let started = poll_fn(move |cx| match handler.as_mut().poll(cx) {

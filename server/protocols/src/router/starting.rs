@@ -13,10 +13,10 @@ use millrace_server_base::rpc::reply::Refusal;
 use millrace_server_service::auth::Auth;
 use tower::util::MapResponseLayer;
 
-use super::failure::Failure;
-use super::media::{self, Protocol};
-use super::{Cors, cors, operate, reply};
-use crate::grpc;
+use crate::web::failure::Failure;
+use crate::web::media::{self, Protocol};
+use crate::web::{Cors, cors, operate, reply};
+use crate::{grpc, http};
 
 const STARTING: &str = "this node is starting and did not apply the request; retry or use another node";
 
@@ -29,7 +29,7 @@ pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
         )
         .fallback(|method: Method, headers: HeaderMap| async move { refuse(&method, &headers, STARTING) })
         .layer(MapResponseLayer::new(reply::uncached));
-    let router = match cors::layer(cors, Auth::Open) {
+    let router = match cors::layer(cors, Auth::Open, &http::EXPOSED_HEADERS) {
         Some(cors) => router.layer(cors),
         None => router,
     };
@@ -38,7 +38,7 @@ pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
 
 /// Tells a client of any protocol that nothing was applied, so that it may try elsewhere.
 pub(super) fn refuse(method: &Method, headers: &HeaderMap, message: &'static str) -> Response {
-    if grpc::is_grpc(headers) {
+    if media::is_grpc(headers) {
         // `millrace-client` turns to another node after this code, and reads in the detail that nothing was applied.
         let error = ServiceError::new(ErrorCode::Unavailable, message);
         return Refusal::from(not_applied(&error)).into_response();

@@ -14,8 +14,8 @@ use millrace_server_service::auth::Revocation;
 use millrace_server_service::context::RequestContext;
 use tower::Service;
 
-use crate::web::failure::Failure;
-use crate::web::reply;
+use super::failure::Failure;
+use super::reply;
 
 /// A handler that ends with `answer` when its request is cut off.
 pub(crate) struct Cutoff<F: Future> {

@@ -12,7 +12,7 @@ use millrace_server_service::auth::Auth;
 use tower::util::MapResponseLayer;
 
 use super::starting::refuse as refuse_with;
-use super::{Exposition, media, operate, reply};
+use crate::web::{Exposition, media, operate, reply};
 
 const NO_API: &str = "this process is a cache (role = cache) and serves no API; send the request to a node, \
                       worker or frontend";
