@@ -103,11 +103,6 @@ impl Backups {
         self.stats.trouble.lock().clone()
     }
 
-    /// Resolves when the runner has ended.
-    pub async fn stopped(&self) {
-        self.orders.closed().await;
-    }
-
     /// `every` is the interval of the schedule, if there is one.
     pub fn register(&self, every: Option<Duration>, registry: &mut Registry) {
         let stats = &self.stats;

@@ -1,16 +1,20 @@
-//! Runs background tasks in rounds, and reports each one's last success, backlog and failures.
+//! Runs a node's background tasks, stops them in phases, and reports each one's last success, backlog and failures.
 //!
-//! A task keeps its own interval, also after a failure, and decides in each round which share is this
-//! node's. A round with nothing to do succeeds. A task that is driven by events instead reports through [`TaskHealth`].
+//! A [`BackgroundTask`] works in rounds. It keeps its own interval, also after a failure, and decides in each round which
+//! share is this node's. A round with nothing to do succeeds. Any other task may report through its [`TaskHealth`]. A
+//! task that panics is not restarted, and counts as failing from then on.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -26,6 +30,21 @@ const FAILING_AFTER: Duration = Duration::from_secs(10);
 const STUCK_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 pub type RoundResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+/// When a task ends, in the order of a node's stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// Before the last audit events are flushed. All tasks with rounds end here.
+    Maintenance,
+    /// When the node stops accepting clients.
+    Drain,
+    /// After the last request, together with the channels.
+    Channels,
+    /// After the node has left its cluster, just before its metadata is closed.
+    Last,
+}
+
+const PHASES: [Phase; 4] = [Phase::Maintenance, Phase::Drain, Phase::Channels, Phase::Last];
 
 /// Both methods are dropped at any `await` when the node stops.
 #[async_trait]
@@ -75,6 +94,8 @@ struct Status {
     /// The latest error, once the task counts as failing.
     error: Option<String>,
     running_since: Option<Instant>,
+    /// It is running, and has reported no round.
+    is_continuous: bool,
 }
 
 impl Status {
@@ -89,12 +110,11 @@ impl Status {
     }
 }
 
-/// Clones share the status of all tasks.
+/// The status of all tasks, and the signals that stop them. Clones share them.
 #[derive(Clone)]
 pub struct TaskRunner {
     env: Env,
-    stop: CancellationToken,
-    running: TaskTracker,
+    phases: Arc<[(CancellationToken, TaskTracker); PHASES.len()]>,
     statuses: Arc<Mutex<BTreeMap<&'static str, Status>>>,
 }
 
@@ -120,36 +140,109 @@ impl TaskHealth {
     }
 }
 
+/// Owns the tasks: dropping it aborts them all. Each task's metrics exist as soon as it is spawned.
+pub struct Tasks {
+    runner: TaskRunner,
+    spawned: Mutex<JoinSet<()>>,
+}
+
+impl Tasks {
+    pub fn new(runner: TaskRunner) -> Self {
+        let spawned = Mutex::default();
+        Self { runner, spawned }
+    }
+
+    pub fn runner(&self) -> &TaskRunner {
+        &self.runner
+    }
+
+    pub fn spawn_rounds<T: BackgroundTask>(&self, task: T) {
+        let runner = self.runner.clone();
+        self.runner.statuses.lock().entry(T::NAME).or_default();
+        self.spawn(T::NAME, Phase::Maintenance, async move |_| {
+            match runner.run(task).await {}
+        });
+    }
+
+    /// The task is dropped at its phase.
+    pub fn spawn<F>(&self, name: &'static str, phase: Phase, task: impl FnOnce(TaskHealth) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.spawn_graceful(name, phase, |health, stop| {
+            stop.run_until_cancelled_owned(task(health)).map(drop)
+        });
+    }
+
+    /// The task's token is canceled at its phase, and the stop waits for it to return.
+    pub fn spawn_graceful<F>(
+        &self,
+        name: &'static str,
+        phase: Phase,
+        task: impl FnOnce(TaskHealth, CancellationToken) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (stop, running) = &self.runner.phases[phase as usize];
+        self.runner.statuses.lock().entry(name).or_insert(Status {
+            is_continuous: true,
+            ..Status::default()
+        });
+        let task = task(TaskHealth(Some((self.runner.clone(), name))), stop.clone());
+        self.spawn_boxed(name, running, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, name: &'static str, running: &TaskTracker, task: BoxFuture<'static, ()>) {
+        let runner = self.runner.clone();
+        self.spawned.lock().spawn(running.track_future(async move {
+            let has_panicked = AssertUnwindSafe(task).catch_unwind().await.is_err();
+            let mut statuses = runner.statuses.lock();
+            let status = statuses.entry(name).or_default();
+            if std::mem::take(&mut status.is_continuous) {
+                status.succeeded_at_ms = runner.env.now_ms();
+            }
+            if has_panicked {
+                status.failures += 1;
+                status.failed_since.get_or_insert_with(Instant::now);
+                status.error = Some("it panicked; restart the node, and report this as a bug".into());
+            }
+        }));
+    }
+
+    /// Returns when the tasks of this phase have ended. Those of earlier phases are told to end, too.
+    pub async fn stop(&self, phase: Phase) {
+        let (_, running) = &self.runner.phases[phase as usize];
+        self.runner.begin_stop(phase);
+        running.close();
+        running.wait().await;
+    }
+
+    pub async fn stop_all(&self) {
+        for phase in PHASES {
+            self.stop(phase).await;
+        }
+    }
+}
+
 impl TaskRunner {
-    pub fn new(env: Env, stop: CancellationToken) -> Self {
+    pub fn new(env: Env) -> Self {
         Self {
             env,
-            stop,
-            running: TaskTracker::new(),
+            phases: Arc::default(),
             statuses: Arc::default(),
         }
     }
 
-    /// Cancels the token, and returns once no spawned task can begin anything more.
-    pub async fn stop(&self) {
-        self.stop.cancel();
-        self.running.close();
-        self.running.wait().await;
+    /// It is canceled at this phase.
+    pub fn token(&self, phase: Phase) -> CancellationToken {
+        self.phases[phase as usize].0.clone()
     }
 
-    /// Runs the task until the node stops. Its metrics exist at once.
-    pub fn spawn<T: BackgroundTask>(&self, tasks: &mut JoinSet<()>, task: T) {
-        self.statuses.lock().entry(T::NAME).or_default();
-        let runner = self.clone();
-        tasks.spawn(self.running.track_future(async move {
-            runner.stop.run_until_cancelled(runner.run(task)).await;
-        }));
-    }
-
-    /// For a task that this does not run. Its metrics exist at once.
-    pub fn health(&self, task: &'static str) -> TaskHealth {
-        self.statuses.lock().entry(task).or_default();
-        TaskHealth(Some((self.clone(), task)))
+    /// Tells the tasks of this phase and of earlier ones to end.
+    pub fn begin_stop(&self, phase: Phase) {
+        for (stop, _) in &self.phases[..=phase as usize] {
+            stop.cancel();
+        }
     }
 
     /// Runs the task until the future is dropped.
@@ -171,7 +264,7 @@ impl TaskRunner {
         let (backlog, error) = round.finish();
         let mut statuses = self.statuses.lock();
         let status = statuses.entry(task).or_default();
-        status.running_since = None;
+        (status.running_since, status.is_continuous) = (None, false);
         // A round that ended early has not counted everything.
         if result.is_ok() || backlog > status.backlog {
             status.backlog = backlog;
@@ -203,9 +296,10 @@ impl TaskRunner {
     pub fn register(&self, registry: &mut Registry) {
         let mut metrics = registry.computed(self.clone());
         let help = "End of the background task's last round without an error on this node, in seconds since the Unix \
-                    epoch; 0 if none";
+                    epoch; 0 if none, and the current time for a running task without rounds";
         metrics.gauges("task_last_success_timestamp_seconds", help, |runner| {
-            runner.by_task(|status| status.succeeded_at_ms / 1000)
+            let now_ms = runner.env.now_ms();
+            runner.by_task(|it| if it.is_continuous { now_ms } else { it.succeeded_at_ms } / 1000)
         });
         let help =
             "Items that the background task's last round on this node failed on or postponed; a lower bound";
@@ -218,7 +312,7 @@ impl TaskRunner {
         });
     }
 
-    fn by_task(&self, read: fn(&Status) -> u64) -> Samples<u64> {
+    fn by_task(&self, read: impl Fn(&Status) -> u64) -> Samples<u64> {
         let sample = |(task, status): (&&str, &Status)| (vec![("task", task.to_string())], read(status));
         self.statuses.lock().iter().map(sample).collect()
     }
@@ -250,8 +344,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_task_is_failing_while_its_rounds_repeatedly_fail_or_hang() {
-        let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
-        let runner = TaskRunner::new(Env::system(), stop.clone());
+        let runner = TaskRunner::new(Env::system());
+        let tasks = Tasks::new(runner.clone());
         let item_fails = |round: &Round| {
             round.fail(3, "denied");
             Ok(())
@@ -263,7 +357,7 @@ mod tests {
             |_| Ok(()),
             item_fails,
         ]);
-        runner.spawn(&mut tasks, script);
+        tasks.spawn_rounds(script);
         sleep(FAILING_AFTER / 2).await;
         for (has_succeeded, backlog, failures, error) in [
             (false, 3, 1, None),
@@ -282,14 +376,40 @@ mod tests {
         }
         sleep(FAILING_AFTER + STUCK_AFTER).await;
         assert!(runner.failing()[0].2.contains("a day ago"));
-        stop.cancel();
-        tasks.join_all().await;
+        tasks.stop_all().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_panics_is_failing() {
+        let tasks = Tasks::new(TaskRunner::new(Env::system()));
+        tasks.spawn("ends", Phase::Last, async |_| ());
+        tasks.spawn("panics", Phase::Last, async |_| panic!("as intended"));
+        sleep(Duration::from_millis(1)).await;
+        let failing = tasks.runner().failing();
+        assert!(matches!(&failing[..], [(_, "panics", why)] if why.contains("panicked")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_phase_begins_once_the_graceful_tasks_of_the_earlier_ones_have_returned() {
+        let (tasks, began) = (Tasks::new(TaskRunner::new(Env::system())), Instant::now());
+        let ended = Arc::new(Mutex::new(Vec::new()));
+        for phase in PHASES.into_iter().rev() {
+            let ended = ended.clone();
+            tasks.spawn("endless", phase, |_| std::future::pending());
+            tasks.spawn_graceful("slow", phase, async move |_, stop| {
+                stop.cancelled().await;
+                sleep(Duration::from_secs(1)).await;
+                ended.lock().push((phase, began.elapsed().as_secs()));
+            });
+        }
+        tasks.stop_all().await;
+        assert_eq!(*ended.lock(), Vec::from_iter(PHASES.into_iter().zip(1..)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_task_with_its_own_loop_is_failing_by_the_same_rule() {
-        let runner = TaskRunner::new(Env::system(), CancellationToken::new());
-        let health = runner.health("own");
+        let runner = TaskRunner::new(Env::system());
+        let health = TaskHealth(Some((runner.clone(), "own")));
         health.record(2, Some("denied"));
         assert_eq!(runner.failing(), []);
         sleep(FAILING_AFTER).await;

@@ -17,7 +17,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use millrace_server_base::rpc::output::Broken;
-use millrace_server_service::access::Access;
+use millrace_server_service::access::{Access, Permission};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -30,7 +30,7 @@ type Item = Result<Frame<Bytes>, axum::Error>;
 
 /// Wraps the response of a session of this caller.
 pub(crate) fn revocable(caller: &Access, response: Response) -> Response {
-    let ending = caller.token_ending();
+    let ending = caller.ending(Permission::Token);
     if ending.is_never() {
         return response;
     }

@@ -17,7 +17,6 @@ use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::{MayPass, retry};
 use millrace_server_base::shared_settings::Keep;
-use tokio_util::sync::CancellationToken;
 
 use crate::audit::{Audit, Event, Queue, Queued};
 use crate::context::RequestContext;
@@ -107,26 +106,23 @@ impl Writer {
         }
     }
 
-    /// Writes until cancelled, all that has come meanwhile at once.
-    pub async fn run(mut self, frontend: Arc<Frontend>, stop: CancellationToken) {
+    /// Writes until it is dropped, all that has come meanwhile at once.
+    pub async fn run(mut self, frontend: Arc<Frontend>) {
         let mut events: Vec<Queued> = Vec::new();
-        let written = async {
-            while self.events.recv_many(&mut events, BATCH_RECORDS_MAX).await > 0 {
-                let records = events
-                    .iter()
-                    .filter_map(|it| it.event.as_ref())
-                    .map(record)
-                    .collect();
-                for batch in batches(records) {
-                    self.write(&frontend, batch).await;
-                }
-                // Frees their places.
-                for written in events.drain(..).filter_map(|it| it.written) {
-                    let _ = written.send(());
-                }
+        while self.events.recv_many(&mut events, BATCH_RECORDS_MAX).await > 0 {
+            let records = events
+                .iter()
+                .filter_map(|it| it.event.as_ref())
+                .map(record)
+                .collect();
+            for batch in batches(records) {
+                self.write(&frontend, batch).await;
             }
-        };
-        stop.run_until_cancelled(written).await;
+            // Frees their places.
+            for written in events.drain(..).filter_map(|it| it.written) {
+                let _ = written.send(());
+            }
+        }
     }
 
     async fn write(&self, frontend: &Frontend, batch: AppendBatch) {

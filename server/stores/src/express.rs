@@ -34,9 +34,7 @@ use millrace_server_channel::wals::Wals;
 use millrace_wal::{Blocking, Wal, WalOptions, Zone};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::EXPRESS_QUORUM;
 use super::cell::Cell;
@@ -117,7 +115,7 @@ pub struct ZoneView {
 
 impl ExpressZones {
     /// Takes the setting of each replica store, in the order of their numbers. Nothing is looked at before
-    /// [`start`](Self::start).
+    /// [`watch`](Self::watch).
     pub fn new(
         settings: &[Place],
         sources: Sources,
@@ -159,20 +157,18 @@ impl ExpressZones {
         self.shared.reserved.get_or_init(|| urls);
     }
 
-    /// Keeps the accounting of disk space informed of where the zones are. Call it once, before [`start`](Self::start).
+    /// Keeps the accounting of disk space informed of where the zones are. Call it once, before [`watch`](Self::watch).
     pub fn report_to(&self, space: &Space) {
         self.shared.space.get_or_init(|| space.clone());
     }
 
-    /// Looks at every replica store again and again, until `stop`.
-    pub fn start(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    /// Returns the task that checks every replica store until it is dropped.
+    pub fn watch(&self) -> impl Future<Output = ()> + Send + use<> {
         // What the metadata know already holds before any store answers.
         self.shared.make_wal();
-        for at in 0..self.shared.zones.len() {
-            let (shared, stop) = (self.shared.clone(), stop.clone());
-            tasks.spawn(async move {
-                stop.run_until_cancelled(shared.watch(at)).await;
-            });
+        let shared = self.shared.clone();
+        async move {
+            join_all((0..shared.zones.len()).map(|at| shared.watch(at))).await;
         }
     }
 

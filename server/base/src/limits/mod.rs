@@ -39,7 +39,6 @@ use millrace_raft::group::Meta;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 pub use self::limited::{Charge, Limited, LimitedSession};
 use self::meter::Demand;
@@ -159,15 +158,12 @@ impl Limits {
         }
     }
 
-    /// Follows the file until cancelled.
-    pub async fn run(self, stop: CancellationToken) {
+    /// Follows the file until it is dropped.
+    pub async fn run(self) {
         let Some(shared) = self.0 else { return };
         let mut wrong = None;
-        while stop
-            .run_until_cancelled(tokio::time::timeout(LOOK_INTERVAL, shared.reload.notified()))
-            .await
-            .is_some()
-        {
+        loop {
+            let _ = tokio::time::timeout(LOOK_INTERVAL, shared.reload.notified()).await;
             match shared.file.as_deref().map(read_with_text).transpose() {
                 Ok(None) => {}
                 Ok(Some((text, rules))) => {

@@ -44,7 +44,6 @@ use millrace_server_channel::peer::pb::{self, heartbeat_response::Answer};
 use millrace_server_channel::peer::serve::Heartbeats;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use self::leases::{Leases, Registration};
 use self::placement::{Candidate, Placement, place};
@@ -205,25 +204,21 @@ impl Control {
         *self.shared.sidelined.lock()
     }
 
-    /// Does the work of the leader while this node leads, until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
+    /// Does the work of the leader while this node leads, until it is dropped.
+    pub async fn run(self) {
         let interval = self.heartbeat_interval();
         let mut leadership = self.shared.meta.leadership();
         let mut channels = self.shared.meta.channels_changed();
         loop {
-            if self.leads() {
-                tokio::select! {
-                    done = self.tick() => if let Err(error) = done {
-                        tracing::warn!(%error, "cluster maintenance on the leader failed; will retry");
-                    },
-                    () = stop.cancelled() => return,
-                }
+            if self.leads()
+                && let Err(error) = self.tick().await
+            {
+                tracing::warn!(%error, "cluster maintenance on the leader failed; will retry");
             }
             tokio::select! {
                 () = tokio::time::sleep_until(self.next_look(interval)) => {}
                 Ok(()) = leadership.changed() => {}
                 Ok(()) = channels.changed() => {}
-                () = stop.cancelled() => return,
             }
         }
     }

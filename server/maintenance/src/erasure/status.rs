@@ -14,18 +14,26 @@ use millrace_server_channel::flusher::Flusher;
 use millrace_server_stores::holds::Holds;
 
 use super::Deadline;
-use crate::runner::TaskRunner;
+use super::ErasureTask;
+use crate::chunks::FlushedChunks;
+use crate::compaction::Compaction;
+use crate::deletion::Deletion;
+use crate::objects::DeadObjects;
+use crate::retention::Retention;
+use crate::runner::{BackgroundTask, TaskRunner};
+use crate::sweeps::Sweeps;
+use crate::trims::Trims;
 
 /// The background tasks on which erasure depends.
 const TASKS: [&str; 8] = [
-    "chunk-gc",
-    "compaction",
-    "deletion",
-    "erasure",
-    "gc",
-    "retention",
-    "sweep",
-    "trim",
+    FlushedChunks::NAME,
+    Compaction::NAME,
+    Deletion::NAME,
+    ErasureTask::NAME,
+    DeadObjects::NAME,
+    Retention::NAME,
+    Sweeps::NAME,
+    Trims::NAME,
 ];
 
 #[derive(Clone)]

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::segment_repair::lacking;
 use crate::sweep::SweepError;
@@ -45,23 +44,22 @@ impl Replacement {
     }
 
     /// Logs when everything is copied, so that one more store may be lost.
-    pub async fn tell_of_end(self, cell: Cell, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            loop {
-                match self.is_settled(&cell).await {
-                    Ok(true) => break,
-                    Ok(false) => {}
-                    Err(error) => tracing::debug!(zone = self.number, %error, "failed to check the zone replacement; will retry"),
+    pub async fn tell_of_end(self, cell: Cell) {
+        loop {
+            match self.is_settled(&cell).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::debug!(zone = self.number, %error, "failed to check the zone replacement; will retry");
                 }
-                sleep(LOOK_INTERVAL).await;
             }
-            tracing::warn!(
-                zone = self.number,
-                "zone replacement complete; it is safe to lose one zone again. Remove --express-replace \
-                 before the next start"
-            );
-        })
-        .await;
+            sleep(LOOK_INTERVAL).await;
+        }
+        tracing::warn!(
+            zone = self.number,
+            "zone replacement complete; it is safe to lose one zone again. Remove --express-replace \
+             before the next start"
+        );
     }
 
     async fn is_settled(&self, cell: &Cell) -> Result<bool, SweepError> {

@@ -36,7 +36,6 @@ struct Scene {
     zones: ExpressZones,
     /// What is said from warnings on.
     said: Said,
-    stop: CancellationToken,
     _looking: JoinSet<()>,
     _said: DefaultGuard,
     _dir: tempfile::TempDir,
@@ -105,8 +104,8 @@ impl Scene {
         let (env, stores) = (Env::system(), Memory::default());
         let wals = Wals::new(meta.clone(), None);
         let zones = zones(&env, &meta, &stores, &wals);
-        let (mut looking, stop) = (JoinSet::new(), CancellationToken::new());
-        zones.start(&mut looking, &stop);
+        let mut looking = JoinSet::new();
+        looking.spawn(zones.watch());
         let scene = Self {
             cell: Cell {
                 meta,
@@ -118,7 +117,6 @@ impl Scene {
             stores,
             zones,
             said,
-            stop,
             _looking: looking,
             _said: tracing::subscriber::set_default(subscriber),
             _dir: dir,
@@ -262,7 +260,7 @@ async fn the_end_of_a_replacement_is_told_when_nothing_needs_the_former_store_an
         zones: scene.zones.clone(),
         number: ZONE,
     };
-    let told = tokio::spawn(told.tell_of_end(scene.cell.clone(), scene.stop.clone()));
+    let told = tokio::spawn(told.tell_of_end(scene.cell.clone()));
     // It looks, and says nothing.
     sleep(LOOK_INTERVAL / 2).await;
     assert!(!told.is_finished() && !scene.said.is_safe());
@@ -297,24 +295,12 @@ async fn a_replaced_zone_is_no_longer_reported_as_blank() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_before_the_end_of_a_replacement_does_not_tell_of_it() {
-    let scene = Scene::new().await;
-    let replacement = scene.replaced().await;
-    let told = tokio::spawn(replacement.tell_of_end(scene.cell.clone(), scene.stop.clone()));
-    sleep(Duration::from_millis(10)).await;
-    assert!(!told.is_finished());
-    scene.stop.cancel();
-    timeout(PATIENCE, told).await.expect("it stops").unwrap();
-    assert!(!scene.said.is_safe());
-}
-
-#[tokio::test]
 async fn a_store_that_was_not_lost_is_not_replaced_and_the_zone_is_safe_at_once() {
     let scene = Scene::new().await;
     let before = scene.gens();
     let replacement = Replacement::begin(scene.zones.clone(), ZONE).await.unwrap();
     assert_eq!(scene.gens(), before, "there was nothing to replace");
-    let told = replacement.tell_of_end(scene.cell.clone(), scene.stop.clone());
+    let told = replacement.tell_of_end(scene.cell.clone());
     timeout(PATIENCE, told).await.expect("it is told");
     assert!(scene.said.is_safe());
 }

@@ -10,10 +10,10 @@ use millrace_metadata::record::Security;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
+use millrace_server_base::runner::Phase;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::auth::root::{self, RootTokenError};
 use millrace_server_service::auth::{Auth, Tokens};
-use tokio::task::JoinSet;
 
 use super::NodeContext;
 use crate::config::{AuthConfig, MetadataMode, NodeConfig, RootToken};
@@ -85,7 +85,6 @@ pub fn settle_unset(config: &mut NodeConfig, meta: &Meta) -> Result<(), AccessEr
 pub async fn begin(
     context: &NodeContext,
     data_dir: Option<&DataDir>,
-    tasks: &mut JoinSet<()>,
 ) -> Result<(Auth, Option<Follower>), AccessError> {
     let (config, env, meta) = (&context.config, &context.env, &context.meta);
     let account = meta.state().account().map_err(MetaError::from)?;
@@ -188,7 +187,9 @@ pub async fn begin(
             settings: context.shared_settings.clone(),
         });
     }
-    tasks.spawn(tokens.clone().run(context.stop.serving.clone()));
+    context
+        .tasks
+        .spawn("tokens", Phase::Last, |_| tokens.clone().run());
     Ok((Auth::Tokens(tokens), follower))
 }
 

@@ -8,15 +8,14 @@ use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
+use millrace_server_base::runner::Phase;
 use millrace_server_base::shared_settings::Keep;
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
 use millrace_server_service::audit::{Actor, Audit, Run, Subject};
 use millrace_server_service::audit_writer::{AuditError, Writer};
 use millrace_server_service::operations::Frontend;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext, NodeError};
 use crate::security::Follower;
@@ -121,7 +120,7 @@ impl PendingLog {
     }
 
     /// The obstacle may pass only once this node serves: the account's home may need it, or forks may hold the name.
-    async fn open_later(self, frontend: Arc<Frontend>, retention: Option<Keep>, stop: CancellationToken) {
+    async fn open_later(self, frontend: Arc<Frontend>, retention: Option<Keep>) {
         tracing::warn!(basin = %self.basin, "the audit log is not created yet; queueing its events and retrying");
         let mut has_logged = false;
         while let Err(error) = self.open(&frontend, retention).await {
@@ -130,7 +129,7 @@ impl PendingLog {
             }
             sleep(TAKEN_PAUSE).await;
         }
-        self.writer.run(frontend, stop).await;
+        self.writer.run(frontend).await;
     }
 }
 
@@ -162,9 +161,8 @@ impl Components<'_> {
         security: Option<Follower>,
         run: &Run,
         has_new_root: bool,
-        tasks: &mut JoinSet<()>,
     ) -> Result<(), NodeError> {
-        let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.channels);
+        let (context, frontend, tasks) = (self.context, &self.frontend, &self.context.tasks);
         let obstacle = log.as_ref().map(|log| log.obstacle.clone()).unwrap_or_default();
         if let Some(log) = log {
             let retention = match &security {
@@ -175,22 +173,22 @@ impl Components<'_> {
             // The background tasks have not started, and the log may wait for its name to be freed.
             let deletion = async {
                 sleep(PAUSE).await;
-                self.runner.run(self.deletion()).await
+                tasks.runner().run(self.deletion()).await
             };
             tokio::select! {
                 biased;
                 opened = log.open(frontend, retention) => {
                     opened?;
-                    tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
+                    tasks.spawn("audit-writer", Phase::Channels, |_| log.writer.run(frontend.clone()));
                 }
                 () = sleep(if is_joined { HOME_TIMEOUT } else { OPEN_TIMEOUT }) => {
-                    tasks.spawn(log.open_later(frontend.clone(), retention, stop.clone()));
+                    tasks.spawn("audit-writer", Phase::Channels, |_| log.open_later(frontend.clone(), retention));
                 }
                 never = deletion => match never {},
             }
         }
         if let Some(security) = security {
-            security.start(frontend, &context.lifecycle, tasks, stop).await?;
+            security.start(frontend, &context.lifecycle, tasks).await?;
         }
         if frontend.audit().is_on() {
             retry(|| run.open()).await?;
@@ -200,7 +198,7 @@ impl Components<'_> {
             audit: frontend.audit().clone(),
             obstacle,
         };
-        self.runner.spawn(tasks, gaps);
+        tasks.spawn_rounds(gaps);
         if has_new_root {
             note_root_secret(frontend.audit()).await;
         }

@@ -15,6 +15,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::retry;
+use millrace_server_base::runner::Phase;
 use millrace_server_channel::lease::Lease;
 use millrace_server_channel::peer::serve::Heartbeats;
 use millrace_server_channel::peer::serve::PeerParts;
@@ -34,10 +35,9 @@ use millrace_server_cluster::ownership::Registration;
 use millrace_server_cluster::registration::Registrations;
 use millrace_server_cluster::registration::incarnation_before;
 use millrace_server_stores::class_is_there;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinError;
 use tokio::task::JoinHandle;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -46,7 +46,7 @@ use crate::admin::service::erase::Erasure;
 use crate::admin::service::maintenance::Maintenance;
 use crate::config::NodeConfig;
 use crate::node::membership::{Member, Membership};
-use crate::node::{Components, NodeError, Stops, ZONES_PATIENCE, waiting};
+use crate::node::{Components, NodeError, ZONES_PATIENCE, waiting};
 
 /// A node that is alone waits so long for its Express channels before it serves without them.
 const EXPRESS_PATIENCE: Duration = Duration::from_secs(5);
@@ -108,10 +108,9 @@ impl Components<'_> {
     pub async fn take_over_channels(
         &self,
         membership: &Membership,
-        tasks: &mut JoinSet<()>,
     ) -> Result<(OwnershipTask, Option<Control>), NodeError> {
         let causes = || waiting::store_troubles(&self.stores.wals, &self.context.space);
-        let owned = self.start_ownership(membership, tasks);
+        let owned = self.start_ownership(membership);
         let owned = waiting::logged("taking over channels", causes, owned).await?;
         let has_time = async {
             while self.context.clock.earlier_ms().is_none() {
@@ -130,21 +129,22 @@ impl Components<'_> {
     async fn start_ownership(
         &self,
         membership: &Membership,
-        tasks: &mut JoinSet<()>,
     ) -> Result<(OwnershipTask, Option<Control>), NodeError> {
-        let stop = &self.context.stop;
+        let tasks = &self.context.tasks;
+        let stop = tasks.runner().token(Phase::Channels);
         let Some(member) = membership.member() else {
-            let ownership = own_all(parts(self), &self.context.config, stop.channels.clone()).await?;
+            let ownership = own_all(parts(self), &self.context.config, stop).await?;
             return Ok((ownership, None));
         };
-        let (control, balancer, registrations) = self.among_others(member, stop.serving.clone()).await?;
+        let serving = tasks.runner().token(Phase::Last);
+        let (control, balancer, registrations) = self.among_others(member, serving).await?;
         let runtime = member.cluster.runtime.clone();
-        let leading = control.clone().run(stop.tasks.clone());
-        tasks.spawn(async move {
+        let leading = control.clone().run();
+        tasks.spawn("leader", Phase::Drain, async move |_| {
             runtime.run(leading).await;
         });
-        tasks.spawn(balancer.run(stop.tasks.clone()));
-        let ownership = own_assigned(registrations, stop).await;
+        tasks.spawn("balancer", Phase::Drain, |_| Arc::new(balancer).run());
+        let ownership = own_assigned(registrations, self.context.owning.clone(), stop).await;
         Ok((ownership, Some(control)))
     }
 
@@ -307,9 +307,12 @@ async fn want_express(meta: &Meta, wals: &Wals, asked: u32, registration: &Regis
 }
 
 /// Owns the channels that the leader assigns to this node, until `stop`. Answers when the node is registered.
-async fn own_assigned(registrations: Registrations, stop: &Stops) -> OwnershipTask {
-    let owning = stop.owning.clone().lock_owned().await;
-    let stop = stop.channels.clone();
+async fn own_assigned(
+    registrations: Registrations,
+    owning: Arc<Mutex<()>>,
+    stop: CancellationToken,
+) -> OwnershipTask {
+    let owning = owning.lock_owned().await;
     let mut registered = registrations.registered.subscribe();
     let ownership = tokio::spawn(async move {
         registrations.run(stop).await;

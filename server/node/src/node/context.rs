@@ -10,6 +10,7 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::memory::Memory;
+use millrace_server_base::runner::{Phase, Tasks};
 use millrace_server_base::shared_settings::SharedSettings;
 use millrace_server_base::space::Space;
 use millrace_server_base::traces::Tracer;
@@ -17,7 +18,6 @@ use millrace_server_base::ttl::Ttls;
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_maintenance::erasure::status::ErasureStatus;
-use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_service::audit::Audit;
 use millrace_server_service::clusters::Clusters;
 use millrace_server_service::operations::{Frontend, ServiceParts};
@@ -25,11 +25,10 @@ use millrace_server_service::traffic::Traffic;
 use millrace_server_service::watches::WatchStats;
 use millrace_server_stores::holds::Holds;
 use millrace_server_stores::stores::Stores;
-use tokio::task::JoinSet;
 
 use super::certificates::Certificates;
 use super::storage::Storage;
-use super::{NodeError, Stops, availability};
+use super::{NodeError, availability};
 use crate::config::{NodeConfig, Role};
 
 /// What a node has once its metadata is open.
@@ -51,8 +50,9 @@ pub(crate) struct NodeContext {
     pub clusters: Arc<Clusters>,
     pub lifecycle: Lifecycle,
     pub traffic: Traffic,
-    pub runner: TaskRunner,
-    pub(super) stop: Stops,
+    pub tasks: Tasks,
+    /// In a cluster, locked until the node's last registration has given its channels back.
+    pub(super) owning: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What a node has once its stores are open. The later steps of the start are its methods.
@@ -66,7 +66,6 @@ pub(super) struct Components<'a> {
     pub watch_stats: WatchStats,
     pub backups: Backups,
     pub erasure: ErasureStatus,
-    pub runner: TaskRunner,
 }
 
 impl<'a> Components<'a> {
@@ -78,7 +77,6 @@ impl<'a> Components<'a> {
         tracer: Tracer,
         audit: Audit,
         backups: Backups,
-        tasks: &mut JoinSet<()>,
     ) -> Result<Self, NodeError> {
         let (config, env, meta) = (&context.config, &context.env, &context.meta);
         let usage = Usage::new(meta.clone());
@@ -90,13 +88,15 @@ impl<'a> Components<'a> {
         let (ttls, ttl_task) = Ttls::new(meta.clone(), context.clock.clone());
         let availability = availability::check(meta.clone(), context.channels.clone(), stores.wals.clone());
         // It also runs while the node stops, for the requests that are still accepted.
-        tasks.spawn(ttl_task.run(
-            env.clone(),
-            context.lifecycle.clone(),
-            context.in_cluster,
-            availability,
-            context.runner.health("ttl"),
-        ));
+        context.tasks.spawn("ttl", Phase::Last, |health| {
+            ttl_task.run(
+                env.clone(),
+                context.lifecycle.clone(),
+                context.in_cluster,
+                availability,
+                health,
+            )
+        });
         let frontend = Arc::new(Frontend::new(ServiceParts {
             env: env.clone(),
             clock: context.clock.clone(),
@@ -120,8 +120,10 @@ impl<'a> Components<'a> {
             read_links: config.read_links,
         }));
         let reloaded = limits.clone();
-        tasks.spawn(env.process.reloads().for_each(move || reloaded.reload()));
-        tasks.spawn(limits.run(context.stop.tasks.clone()));
+        let reloads = env.process.reloads().for_each(move || reloaded.reload());
+        context.tasks.spawn("limits", Phase::Drain, async |_| {
+            tokio::join!(reloads, limits.run());
+        });
         let flusher = storage.flusher.clone();
         Ok(Self {
             context,
@@ -139,10 +141,9 @@ impl<'a> Components<'a> {
                 own: config.erasure(),
                 holds: context.holds.clone(),
                 flusher,
-                tasks: context.runner.clone(),
+                tasks: context.tasks.runner().clone(),
                 rewritten: Default::default(),
             },
-            runner: context.runner.clone(),
         })
     }
 }

@@ -13,8 +13,8 @@ use millrace_api::id::NodeId;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
 use millrace_server_base::env::Env;
+use millrace_server_base::runner::Phase;
 use millrace_server_cluster::removal;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::client::{Client, NO_TIMEOUT, QUERY_TIMEOUT, Reach};
@@ -111,20 +111,18 @@ impl Joining {
 }
 
 /// On a frontend or worker, starts watching for its removal, and waits until the cluster is ready for it.
-pub async fn wait_for_cluster(
-    context: &NodeContext,
-    membership: &Membership,
-    tasks: &mut JoinSet<()>,
-) -> Result<(), NodeError> {
+pub async fn wait_for_cluster(context: &NodeContext, membership: &Membership) -> Result<(), NodeError> {
     let Some(member) = membership.member().filter(|_| context.role.is_transient()) else {
         return Ok(());
     };
-    tasks.spawn(removal::watch(
-        context.meta.clone(),
-        member.peers.clone(),
-        context.channels.clone(),
-        context.lifecycle.clone(),
-    ));
+    context.tasks.spawn("removal", Phase::Last, |_| {
+        removal::watch(
+            context.meta.clone(),
+            member.peers.clone(),
+            context.channels.clone(),
+            context.lifecycle.clone(),
+        )
+    });
     let ready = store_registered(&context.meta);
     waiting::logged("waiting for a node to open the store", Vec::new, ready).await
 }

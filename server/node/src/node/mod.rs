@@ -38,6 +38,7 @@ use millrace_raft::group::Meta;
 use millrace_server_backup::Backups;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::runner::{Phase, TaskRunner, Tasks};
 use millrace_server_base::space::{Monitor, Space};
 use millrace_server_base::tls::TlsError;
 use millrace_server_base::traces::Exports;
@@ -48,7 +49,6 @@ use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::recovery::RecoveryError;
 use millrace_server_cluster::ClusterError;
 use millrace_server_cluster::ownership::ExitReason;
-use millrace_server_maintenance::runner::TaskRunner;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::audit::Run;
 use millrace_server_service::audit_writer::AuditError;
@@ -60,7 +60,7 @@ use millrace_server_stores::holds::Holds;
 use millrace_server_stores::replace::ReplaceError;
 use millrace_server_stores::standard::StoreError;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use self::access::AccessError;
@@ -171,17 +171,14 @@ pub struct Node {
     express: Option<ExpressZones>,
     claims: Claims,
     backups: Backups,
-    runner: TaskRunner,
     lifecycle: Lifecycle,
     http: Arc<Server>,
     traffic: Traffic,
     /// For the owner of the data directory.
     socket: Option<Server>,
     ownership: JoinHandle<Result<(), ExitReason>>,
-    queues_ended: CancellationToken,
     old_member: OldMember,
-    stop: Stops,
-    tasks: JoinSet<()>,
+    tasks: Tasks,
     /// `None` without a collector.
     traces: Option<Exports>,
 }
@@ -192,17 +189,6 @@ struct Files {
     certificates: Certificates,
     declaration: Option<Declaration>,
     init_text: Option<String>,
-}
-
-/// They end in this order when the node stops.
-#[derive(Clone, Default)]
-struct Stops {
-    tasks: CancellationToken,
-    channels: CancellationToken,
-    /// What other nodes ask of this one, and the ways to them.
-    serving: CancellationToken,
-    /// In a cluster, locked until the node's last registration has given its channels back.
-    owning: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Node {
@@ -283,7 +269,11 @@ impl Node {
         recover::refuse_abandoned(&config, data_dir.as_ref(), &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
-        let stop = Stops::default();
+        let (runner, owning) = (
+            TaskRunner::new(env.clone()),
+            Arc::<tokio::sync::Mutex<()>>::default(),
+        );
+        let serving = runner.token(Phase::Last);
         let (meta, membership) = match (config.metadata, &data_dir, &config.store) {
             (MetadataMode::Disk, Some(data_dir), _) => {
                 let metadata_dir = match &config.cluster {
@@ -292,7 +282,7 @@ impl Node {
                     _ => data_dir.metadata(),
                 };
                 let tls = certificates.cluster.clone();
-                let opened = Membership::open(&config, tls, &env, metadata_dir, &stop.serving);
+                let opened = Membership::open(&config, tls, &env, metadata_dir, &serving);
                 interrupt
                     .run_until_cancelled(opened)
                     .await
@@ -325,7 +315,7 @@ impl Node {
         let context = NodeContext {
             old_member: old_member.clone(),
             clusters: Arc::new(clusters),
-            runner: TaskRunner::new(env.clone(), stop.tasks.child_token()),
+            tasks: Tasks::new(runner.clone()),
             shared_settings: shared_settings::new(&config, init_text.as_deref(), meta.clone()),
             config,
             node: membership.node(),
@@ -340,7 +330,7 @@ impl Node {
             channels: Channels::new(membership.node(), meta.clone(), peers),
             lifecycle: lifecycle.clone(),
             traffic: port.traffic,
-            stop: stop.clone(),
+            owning: owning.clone(),
         };
         let mut unused_run = None;
         let mut started = tokio::select! {
@@ -359,8 +349,8 @@ impl Node {
             if role.is_transient() {
                 // The leader assigns channels to a registered worker before it is ready.
                 lifecycle.refuse_requests();
-                stop.channels.cancel();
-                if tokio::time::timeout(channels_timeout, stop.owning.lock())
+                runner.begin_stop(Phase::Channels);
+                if tokio::time::timeout(channels_timeout, owning.lock())
                     .await
                     .is_err()
                 {
@@ -371,7 +361,7 @@ impl Node {
                 if !lifecycle.has_left_cluster() {
                     frontend::leave(&meta, meta.node(), role).await;
                 }
-                stop.serving.cancel();
+                runner.begin_stop(Phase::Last);
             } else if let Some(run) = &unused_run {
                 audit::abandon(run).await;
             }
@@ -390,53 +380,54 @@ impl Node {
         declaration: Option<Declaration>,
         unused_run: &mut Option<Run>,
     ) -> Result<Self, NodeError> {
-        let (config, meta, stop) = (&context.config, &context.meta, &context.stop);
-        let mut tasks = JoinSet::new();
+        let (config, meta, tasks) = (&context.config, &context.meta, &context.tasks);
 
         // The cluster's version and security settings.
-        frontend::wait_for_cluster(&context, &membership, &mut tasks).await?;
-        tasks.spawn(space::monitor(monitor, context.channels.clone(), meta.clone()));
+        frontend::wait_for_cluster(&context, &membership).await?;
+        tasks.spawn("disk-space", Phase::Last, |_| {
+            space::monitor(monitor, context.channels.clone(), meta.clone())
+        });
         upkeep::finalizing(&context).begin().await;
         version::raise_to_minimum(meta).await?;
         let audit_run = audit::begin_run(&context).await?;
         let root_before = audit::root_secret(meta)?;
-        let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
+        let (auth, security) = access::begin(&context, data_dir.as_ref()).await?;
         warnings::log(config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
         *unused_run = (!has_new_root).then(|| audit_run.clone());
-        tasks.spawn(
-            context
-                .clusters
-                .clone()
-                .run(context.runner.health("account-mirror")),
-        );
+        tasks.spawn("account-mirror", Phase::Last, |health| {
+            context.clusters.clone().run(health)
+        });
 
         // Stores and caches.
         let stores = stores::open(&context, &membership, data_dir.as_ref()).await?;
-        let (storage, collector) = Storage::new(&stores, membership.cache_peers(&stop.serving)?, &context);
+        let cache_peers = membership.cache_peers(&tasks.runner().token(Phase::Last))?;
+        let (storage, collector) = Storage::new(&stores, cache_peers, &context);
         stores::check(&context, &stores, &storage.claims).await?;
 
         // The service.
         let (tracer, mut traces) = monitoring::start_tracing(&context)?;
         let (audit, audit_log) = audit::new(&context, security.as_ref());
-        let (backups, backup_orders) = Backups::new(stop.tasks.clone());
-        let node = Components::new(&context, stores, storage, tracer, audit, backups, &mut tasks)?;
-        tasks.spawn(follow_version(meta.left_behind(), context.lifecycle.clone()));
+        let (backups, backup_orders) = Backups::new(tasks.runner().token(Phase::Drain));
+        let node = Components::new(&context, stores, storage, tracer, audit, backups)?;
+        tasks.spawn("version", Phase::Last, |_| {
+            follow_version(meta.left_behind(), context.lifecycle.clone())
+        });
 
         // Channels.
-        node.start_express_zones(&mut tasks).await?;
-        node.claim_stores(&mut tasks).await?;
+        node.start_express_zones().await?;
+        node.claim_stores().await?;
         *unused_run = None;
-        let taken_over = node.take_over_channels(&membership, &mut tasks).await;
+        let taken_over = node.take_over_channels(&membership).await;
         if let Some(traces) = traces.take_if(|_| taken_over.is_err()) {
             traces.finish().await;
         }
         let (ownership, control) = taken_over?;
 
         // What must exist before the first request.
-        node.declare_settings(&mut tasks).await?;
+        node.declare_settings().await?;
         let policy = security.as_ref().map(|security| security.policy.clone());
-        node.start_audit(audit_log, security, &audit_run, has_new_root, &mut tasks)
+        node.start_audit(audit_log, security, &audit_run, has_new_root)
             .await?;
         if let (Some(path), Some(mut declaration)) = (&config.init_file, declaration) {
             declaration.drop_contested(&context.shared_settings, meta)?;
@@ -445,7 +436,7 @@ impl Node {
             let applied = pending.apply_at_start().await;
             tracing::info!(?applied, pending = pending.count(), path = %path.display(), "applied the init file");
             if pending.count() > 0 {
-                node.runner.spawn(&mut tasks, pending);
+                tasks.spawn_rounds(pending);
             }
         }
         if let Some(policy) = &policy {
@@ -457,15 +448,16 @@ impl Node {
         // Monitoring and the API.
         let metered = MeteredTasks::new(&context);
         let registry = node.register_metrics(&metered, &http, control.clone());
-        tasks.spawn(node.watch_conditions(control, policy).run());
+        tasks.spawn("conditions", Phase::Last, |_| {
+            node.watch_conditions(control, policy).run()
+        });
         let routes = node.routes(&membership, auth.clone(), registry);
         let socket = access::listen_for_owner(&context, data_dir.as_ref(), routes.owner).await;
         http.switch_to(routes.public, Some(routes.shortcut));
 
         // Background work.
-        node.keep_account(auth, &mut tasks);
-        let usage = node.start_upkeep(metered, collector, backup_orders, &mut tasks);
-        let queues_ended = node.dispatch_queues(&mut tasks);
+        node.keep_account(auth);
+        let usage = node.start_upkeep(metered, collector, backup_orders);
 
         context.lifecycle.set_ready();
         let store = config
@@ -479,21 +471,18 @@ impl Node {
             express: node.stores.express,
             claims: node.storage.claims,
             backups: node.backups,
-            runner: node.runner,
             config: context.config,
             meta: context.meta,
             channels: context.channels,
             lifecycle: context.lifecycle,
             traffic: context.traffic,
-            stop: context.stop,
             old_member: context.old_member,
             usage,
             audit_run,
             http,
             socket,
             ownership,
-            queues_ended,
-            tasks,
+            tasks: context.tasks,
             traces,
         })
     }
@@ -567,7 +556,7 @@ impl Node {
             None => {
                 if self.frontend.audit().is_on() {
                     // Background deletions cause events by the hundred.
-                    self.runner.stop().await;
+                    self.tasks.stop(Phase::Maintenance).await;
                     audit::flush(self.frontend.audit()).await;
                 }
                 tracing::info!("stopping: refusing new connections and finishing accepted requests");
@@ -616,22 +605,9 @@ impl Node {
         }
     }
 
-    /// Clients get their answers, then channels write out what they hold, then metadata.
-    async fn end(mut self, clients_timeout: Duration) {
-        let role = self.role();
-        let leaves = role.is_transient() && !self.lifecycle.has_left_cluster();
-        self.lifecycle.drain();
-        self.stop.tasks.cancel();
-        futures::future::join(self.finish_clients(clients_timeout), self.step_down()).await;
-        if let Some(socket) = self.socket {
-            socket.stop(Duration::ZERO).await;
-            if let Some(dir) = &self.config.data_dir {
-                // Some tools fail to copy a directory that contains a socket. The next start replaces one that is left.
-                let _ = std::fs::remove_file(socket_in(dir));
-            }
-        }
-        audit::finish(self.frontend.audit(), &self.audit_run).await;
-        self.stop.channels.cancel();
+    /// Waits until the channels have written out what they hold.
+    async fn release_channels(&mut self) {
+        self.tasks.runner().begin_stop(Phase::Channels);
         if !self.ownership.is_finished()
             && tokio::time::timeout(self.config.appends.timeout, &mut self.ownership)
                 .await
@@ -642,18 +618,36 @@ impl Node {
             );
             self.ownership.abort();
         }
-        if self.frontend.in_cluster && role != Role::Frontend && !self.lifecycle.has_left_cluster() {
+        if self.frontend.in_cluster && self.role() != Role::Frontend && !self.lifecycle.has_left_cluster() {
             tokio::time::sleep(LINGER).await;
         }
-        self.queues_ended.cancelled().await;
+    }
+
+    async fn close_socket(&mut self) {
+        if let Some((socket, dir)) = self.socket.take().zip(self.config.data_dir.as_ref()) {
+            socket.stop(Duration::ZERO).await;
+            // Some tools fail to copy a directory that contains a socket. The next start replaces one that is left.
+            let _ = std::fs::remove_file(socket_in(dir));
+        }
+    }
+
+    /// Ends the clients, then the channels, then the metadata. Each background task ends at its [`Phase`].
+    async fn end(mut self, clients_timeout: Duration) {
+        let leaves = self.role().is_transient() && !self.lifecycle.has_left_cluster();
+        self.lifecycle.drain();
+        self.tasks.runner().begin_stop(Phase::Drain);
+        futures::future::join(self.finish_clients(clients_timeout), self.step_down()).await;
+        self.close_socket().await;
+        audit::finish(self.frontend.audit(), &self.audit_run).await;
+
+        self.release_channels().await;
+        self.tasks.stop(Phase::Channels).await;
         self.usage.finish().await;
         if leaves {
-            frontend::leave(&self.meta, self.meta.node(), role).await;
+            frontend::leave(&self.meta, self.meta.node(), self.role()).await;
         }
-        // A canceled backup tells its target so.
-        self.backups.stopped().await;
-        self.stop.serving.cancel();
-        self.tasks.shutdown().await;
+
+        self.tasks.stop_all().await;
         self.meta.shutdown().await;
         self.traffic.finish().await;
         if let Some(traces) = self.traces {

@@ -33,7 +33,7 @@ impl Components<'_> {
         let (context, frontend) = (self.context, &self.frontend);
         let mut registry = Registry::default();
         metrics::register(context, &mut registry);
-        self.runner.register(&mut registry);
+        context.tasks.runner().register(&mut registry);
         self.erasure.register(&mut registry);
         metered.stored.register(&mut registry);
         metered.indexing.register(&mut registry);
@@ -90,7 +90,7 @@ impl Components<'_> {
             erasure: self.erasure.clone(),
             watches: self.watch_stats.clone(),
             clusters: context.clusters.clone(),
-            tasks: self.runner.clone(),
+            tasks: context.tasks.runner().clone(),
         };
         Watch::new(watched, context.certificates.clone(), &context.config)
     }

@@ -8,7 +8,6 @@ use millrace_raft::group::Meta;
 use millrace_server_base::patience::retry;
 use millrace_server_base::shared_settings::{Setting, SharedSettings, digest, millis};
 use millrace_server_maintenance::runner::{BackgroundTask, Round, RoundResult};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Components;
@@ -46,11 +45,11 @@ impl BackgroundTask for Declaring {
 
 impl Components<'_> {
     /// Call it before the settings are applied, so that the last voter to start with a value sees that all have it.
-    pub async fn declare_settings(&self, tasks: &mut JoinSet<()>) -> Result<(), MetaError> {
+    pub async fn declare_settings(&self) -> Result<(), MetaError> {
         let settings = &self.context.shared_settings;
         if self.context.in_cluster && !self.context.role.is_transient() {
             retry(|| settings.declare()).await?;
-            self.runner.spawn(tasks, Declaring(settings.clone()));
+            self.context.tasks.spawn_rounds(Declaring(settings.clone()));
         }
         Ok(())
     }

@@ -10,10 +10,10 @@ use millrace_server_channel::claims::{ClaimError, Claims};
 use millrace_server_channel::losses::Survey;
 use millrace_server_maintenance::replace_alone::Replacement;
 
+use millrace_server_base::runner::Phase;
 use millrace_server_stores::standard::{self, StoreError};
 use millrace_server_stores::stores::Stores;
 use millrace_wal::{LogSettings, Zone};
-use tokio::task::JoinSet;
 
 use super::membership::Membership;
 use super::{Components, NodeContext, NodeError, ZONES_PATIENCE, waiting};
@@ -33,7 +33,7 @@ pub(super) async fn open(
     let causes = || Vec::from_iter(space.shortage());
     let standard = open_standard(context, membership, &log);
     let standard = waiting::logged("opening the store", causes, standard).await?;
-    let disks = membership.disks(data_dir, &log, space, &context.stop.serving);
+    let disks = membership.disks(data_dir, &log, space, &context.tasks.runner().token(Phase::Last));
     let (express, env) = (config.express.as_ref(), &context.env);
     let mut stores = Stores::new(standard, disks, express, config.inflight_chunks, meta, env)?;
     stores.segments = stores.segments.within(space);
@@ -86,16 +86,16 @@ async fn refuse_losses(context: &NodeContext, stores: &Stores, claims: &Claims) 
 }
 
 impl Components<'_> {
-    pub async fn start_express_zones(&self, tasks: &mut JoinSet<()>) -> Result<(), NodeError> {
+    pub async fn start_express_zones(&self) -> Result<(), NodeError> {
         let Self { context, stores, .. } = self;
-        let NodeContext { config, stop, .. } = context;
+        let NodeContext { config, tasks, .. } = context;
         let Some(zones) = &stores.express else {
             return Ok(());
         };
         let backups = config.backup.iter().map(|schedule| &schedule.url);
         zones.keep_apart_from(config.store.iter().chain(backups).cloned().collect());
         zones.report_to(&context.space);
-        zones.start(tasks, &stop.serving);
+        tasks.spawn("express-zones", Phase::Last, |_| zones.watch());
         // In a cluster nobody waits: the nodes' disks may be zones, and they may wait for this one.
         if !context.in_cluster {
             zones.looked(ZONES_PATIENCE).await;
@@ -103,19 +103,21 @@ impl Components<'_> {
         if let Some(number) = config.express.as_ref().and_then(|express| express.replace) {
             let replacement = Replacement::begin(zones.clone(), number).await?;
             let cell = stores.cell(&context.meta);
-            tasks.spawn(replacement.tell_of_end(cell, stop.tasks.clone()));
+            tasks.spawn("express-replace", Phase::Drain, |_| replacement.tell_of_end(cell));
         }
         Ok(())
     }
 
     /// Fails if a recovery has fenced this node. Otherwise watches for a fence, and keeps the node's claims current.
-    pub async fn claim_stores(&self, tasks: &mut JoinSet<()>) -> Result<(), ClaimError> {
+    pub async fn claim_stores(&self) -> Result<(), ClaimError> {
         let (context, claims, wals) = (self.context, &self.storage.claims, &self.stores.wals);
-        let (meta, channels) = (context.meta.clone(), context.channels.clone());
+        let (meta, channels, tasks) = (context.meta.clone(), context.channels.clone(), &context.tasks);
         if context.role.is_transient() {
             if context.role == Role::Worker {
                 let lifecycle = context.lifecycle.clone();
-                tasks.spawn(fence::watch_voters(meta, wals.clone(), channels, lifecycle));
+                tasks.spawn("fence", Phase::Last, |_| {
+                    fence::watch_voters(meta, wals.clone(), channels, lifecycle)
+                });
             }
             return Ok(());
         }
@@ -123,16 +125,22 @@ impl Components<'_> {
             if claims.finds_fence().await {
                 return Err(Fenced(context.node).into());
             }
-            tasks.spawn(fence::watch(meta, claims.clone(), channels));
-            tasks.spawn(claims.clone().renew_for_others());
+            tasks.spawn("fence", Phase::Last, |_| {
+                fence::watch(meta, claims.clone(), channels)
+            });
+            tasks.spawn("claims-for-others", Phase::Last, |_| {
+                claims.clone().renew_for_others()
+            });
         }
-        // Renew early, because a channel's takeover waits for it. The takeover also reports a failure.
-        let renewing = claims.clone();
-        tasks.spawn(async move { drop(renewing.renew(Duration::MAX).await) });
-        tasks.spawn(claims.clone().replace_used_spare());
-        let reclaiming =
-            millrace_server_stores::replace::claim_after_replacements(claims.clone(), wals.clone());
-        tasks.spawn(reclaiming);
+        let (claims, wals) = (claims.clone(), wals.clone());
+        tasks.spawn("claims", Phase::Last, async move |_| {
+            // Renew early, because a channel's takeover waits for it. The takeover also reports a failure.
+            let _ = tokio::join!(
+                claims.renew(Duration::MAX),
+                claims.clone().replace_used_spare(),
+                millrace_server_stores::replace::claim_after_replacements(claims.clone(), wals),
+            );
+        });
         Ok(())
     }
 }

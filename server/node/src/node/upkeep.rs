@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_server_backup::{Orders, Runner};
+use millrace_server_base::runner::Phase;
 use millrace_server_base::usage::reports::{INTERVAL_MAX, Reports};
 use millrace_server_channel::gc::GarbageCollector;
 use millrace_server_maintenance::chunks::FlushedChunks;
@@ -30,8 +31,6 @@ use millrace_server_service::queues::Dispatcher;
 use millrace_server_service::watches::Publisher;
 use millrace_server_stores::cell::Cell;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use super::{Components, NodeContext};
 
@@ -64,56 +63,44 @@ impl MeteredTasks {
 }
 
 impl Components<'_> {
-    /// Starts every task but that of queues. Returns the usage reports, which the node finishes when it stops.
+    /// Returns the usage reports, which the node finishes when it stops.
     pub fn start_upkeep(
         &self,
         metered: MeteredTasks,
         collector: GarbageCollector,
         backups: Orders,
-        tasks: &mut JoinSet<()>,
     ) -> Arc<Reports> {
         let zones = self.stores.express.clone();
-        self.runner.spawn(tasks, FlushedChunks { collector, zones });
-        self.keep_streams_short(tasks);
-        self.delete(tasks);
-        self.repair_zones(tasks);
-        self.runner.spawn(tasks, finalizing(self.context));
-        self.runner.spawn(tasks, metered.indexing);
-        self.back_up(backups, tasks);
-        let (publisher, stop) = (
-            Publisher::new(
-                self.frontend.clone(),
-                self.watch_stats.clone(),
-                self.context.config.memory.buffers.event_bytes as usize,
-            ),
-            // Its channels take appends for as long as a stopping node waits for its clients.
-            self.context.stop.channels.clone(),
-        );
-        let health = self.runner.health("watches");
-        tasks.spawn(async move {
-            stop.run_until_cancelled(publisher.run(health)).await;
+        self.context
+            .tasks
+            .spawn_rounds(FlushedChunks { collector, zones });
+        self.keep_streams_short();
+        self.delete();
+        self.repair_zones();
+        self.context.tasks.spawn_rounds(finalizing(self.context));
+        self.context.tasks.spawn_rounds(metered.indexing);
+        self.back_up(backups);
+        let (tasks, frontend) = (&self.context.tasks, &self.frontend);
+        let event_bytes = self.context.config.memory.buffers.event_bytes as usize;
+        let publisher = Publisher::new(frontend.clone(), self.watch_stats.clone(), event_bytes);
+        // The channels take appends for as long as a stopping node waits for its clients.
+        tasks.spawn("watches", Phase::Channels, |health| publisher.run(health));
+        // It first gives back the leases that it has not delivered.
+        tasks.spawn_graceful("queues", Phase::Channels, |health, stop| {
+            Dispatcher::new(frontend.clone(), health).run(stop)
         });
-        self.report_usage(metered.stored, tasks)
+        self.report_usage(metered.stored)
     }
 
-    /// Returns a token that is canceled when the task has ended. It first gives back the leases that it has not delivered.
-    pub fn dispatch_queues(&self, tasks: &mut JoinSet<()>) -> CancellationToken {
-        let (dispatcher, ended) = (Dispatcher::new(self.frontend.clone()), CancellationToken::new());
-        let (stop, guard) = (self.context.stop.channels.clone(), ended.clone().drop_guard());
-        tasks.spawn(async move {
-            dispatcher.run(stop).await;
-            drop(guard);
+    /// These sleep unless this node leads a cluster that has joined others.
+    pub fn keep_account(&self, auth: Auth) {
+        let (tasks, frontend) = (&self.context.tasks, self.frontend.clone());
+        tasks.spawn("account-reports", Phase::Drain, async move |health| {
+            frontend.accounts.keep_reporting(health).await;
         });
-        ended
-    }
-
-    /// Sleeps unless this node leads a cluster that has joined others.
-    pub fn keep_account(&self, auth: Auth, tasks: &mut JoinSet<()>) {
-        let (frontend, stop) = (self.frontend.clone(), self.context.stop.tasks.clone());
-        let [reports, members] = ["account-reports", "account-members"].map(|task| self.runner.health(task));
-        tasks.spawn(async move {
-            stop.run_until_cancelled(frontend.accounts.run(auth, reports, members))
-                .await;
+        let frontend = self.frontend.clone();
+        tasks.spawn("account-members", Phase::Drain, async move |health| {
+            frontend.accounts.keep_checking_members(auth, health).await;
         });
     }
 
@@ -132,7 +119,7 @@ impl Components<'_> {
     }
 
     /// Makes the backups that are asked for, and the scheduled ones.
-    fn back_up(&self, orders: Orders, tasks: &mut JoinSet<()>) {
+    fn back_up(&self, orders: Orders) {
         let runner = Runner {
             cell: self.cell(),
             env: self.context.env.clone(),
@@ -145,27 +132,30 @@ impl Components<'_> {
             settings: self.context.shared_settings.clone(),
             rate: self.context.config.backup_rate,
         };
-        tasks.spawn(runner.run(orders));
+        // A canceled backup tells its target so.
+        self.context
+            .tasks
+            .spawn_graceful("backups", Phase::Drain, |_, _| runner.run(orders));
     }
 
     /// Reports usage each minute, or at the housekeeping interval if that is shorter.
-    fn report_usage(&self, total: StoredBytes, tasks: &mut JoinSet<()>) -> Arc<Reports> {
+    fn report_usage(&self, total: StoredBytes) -> Arc<Reports> {
         let NodeContext { node, env, meta, .. } = self.context;
         let clock = self.context.clock.clone();
         let interval = self.context.config.housekeeping_interval.min(INTERVAL_MAX);
         let reports = Arc::new(Reports::new(*node, env, meta.clone(), clock, self.usage.clone()));
         let stored = StorageUsage::new(meta.clone(), reports.clone(), total, interval);
-        self.runner.spawn(tasks, stored);
+        self.context.tasks.spawn_rounds(stored);
         let reporting = UsageReports {
             reports: reports.clone(),
             interval,
         };
-        self.runner.spawn(tasks, reporting);
+        self.context.tasks.spawn_rounds(reporting);
         reports
     }
 
     /// Retention, compaction, erasure, manifests.
-    fn keep_streams_short(&self, tasks: &mut JoinSet<()>) {
+    fn keep_streams_short(&self) {
         let (context, config, channels) = (self.context, &self.context.config, &self.context.channels);
         let interval = config.housekeeping_interval;
         let small_bytes = config.small_object_bytes();
@@ -184,14 +174,14 @@ impl Components<'_> {
             trimmed: trimmed.clone(),
             trimmed_after: Mutex::default(),
         };
-        self.runner.spawn(tasks, retention);
+        self.context.tasks.spawn_rounds(retention);
         let trims = Trims::new(
             context.node,
             context.clock.clone(),
             self.chains(),
             config.trims.readers,
         );
-        self.runner.spawn(tasks, trims);
+        self.context.tasks.spawn_rounds(trims);
         let compactor = Compactor {
             env: context.env.clone(),
             meta: context.meta.clone(),
@@ -204,11 +194,11 @@ impl Components<'_> {
             compactor: compactor.clone(),
             chains: self.chains(),
         };
-        self.runner.spawn(tasks, erasure);
+        self.context.tasks.spawn_rounds(erasure);
         let (grace, rewritten) = (config.longest_trim_grace(), self.erasure.rewritten.clone());
         let eraser = Eraser::new(compactor.clone(), self.chains(), grace, interval, rewritten);
         let compaction = Compaction::new(channels.clone(), compactor, trimmed, eraser, interval);
-        self.runner.spawn(tasks, self.rewriting(compaction));
+        self.context.tasks.spawn_rounds(self.rewriting(compaction));
         let chains = self.chains();
         let packing = Packing::new(
             context.node,
@@ -217,13 +207,13 @@ impl Components<'_> {
             config.chain_rows,
             interval,
         );
-        self.runner.spawn(tasks, self.rewriting(packing));
+        self.context.tasks.spawn_rounds(self.rewriting(packing));
     }
 
     /// Streams that were deleted, objects that hold nothing any more, and what nobody names.
-    fn delete(&self, tasks: &mut JoinSet<()>) {
+    fn delete(&self) {
         let (context, config) = (self.context, &self.context.config);
-        self.runner.spawn(tasks, self.deletion());
+        self.context.tasks.spawn_rounds(self.deletion());
         let dead_objects = DeadObjects {
             node: context.node,
             env: context.env.clone(),
@@ -234,7 +224,7 @@ impl Components<'_> {
             grace: config.trims.readers,
             applied: context.in_cluster.then(Default::default),
         };
-        self.runner.spawn(tasks, dead_objects);
+        self.context.tasks.spawn_rounds(dead_objects);
         let sweeps = Sweeps {
             node: context.node,
             env: context.env.clone(),
@@ -247,12 +237,12 @@ impl Components<'_> {
             suspects: Default::default(),
         };
         if !context.role.is_transient() {
-            self.runner.spawn(tasks, sweeps);
+            self.context.tasks.spawn_rounds(sweeps);
         }
     }
 
     /// Gives Express zones what they lack.
-    fn repair_zones(&self, tasks: &mut JoinSet<()>) {
+    fn repair_zones(&self) {
         let Some(zones) = &self.stores.express else {
             return;
         };
@@ -266,7 +256,7 @@ impl Components<'_> {
                 full_interval: self.sweep_interval(),
                 progress: Default::default(),
             };
-            self.runner.spawn(tasks, repair);
+            self.context.tasks.spawn_rounds(repair);
         }
         let repair = Repair {
             meta: self.context.meta.clone(),
@@ -276,7 +266,7 @@ impl Components<'_> {
             full_interval: self.sweep_interval(),
             progress: Default::default(),
         };
-        self.runner.spawn(tasks, repair);
+        self.context.tasks.spawn_rounds(repair);
     }
 
     fn rewriting<T>(&self, task: T) -> Rewriting<T> {

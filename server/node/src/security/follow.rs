@@ -10,6 +10,7 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::patience::MayPass;
+use millrace_server_base::runner::{Phase, Tasks};
 use millrace_server_base::shared_settings::{Keep, SharedSettings};
 use millrace_server_service::audit::Audit;
 use millrace_server_service::audit_writer::{self, Writer};
@@ -17,7 +18,6 @@ use millrace_server_service::auth::Tokens;
 use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::Policy;
 
@@ -38,14 +38,13 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// The node enforces the cluster's settings when this returns, and follows them. `stop` ends the audit log. Call
-    /// it when the node's own audit basin exists, if it has one.
+    /// The node enforces the cluster's settings when this returns, and follows them. Call it when the node's own audit
+    /// basin exists, if it has one.
     pub async fn start(
         self,
         frontend: &Arc<Frontend>,
         lifecycle: &Lifecycle,
-        tasks: &mut JoinSet<()>,
-        stop: &CancellationToken,
+        tasks: &Tasks,
     ) -> Result<(), MetaError> {
         let Self {
             policy,
@@ -62,7 +61,6 @@ impl Follower {
             retention: None,
             settings,
             writers: JoinSet::new(),
-            stop: stop.clone(),
         };
         let pause = timeout(AUDIT_START_TIMEOUT, auditing.step())
             .await
@@ -74,10 +72,12 @@ impl Follower {
             lifecycle: lifecycle.clone(),
         };
         enforcing.step()?;
-        // Apart, because the other two wait for a leader. All end with the node's other tasks.
-        tasks.spawn(enforcing.run());
-        tasks.spawn(auditing.run(pause));
-        tasks.spawn(record(policy, lifecycle.clone()));
+        // Apart, because the other two wait for a leader.
+        tasks.spawn("security", Phase::Last, |_| enforcing.run());
+        tasks.spawn("security-audit", Phase::Channels, |_| auditing.run(pause));
+        tasks.spawn("security-record", Phase::Drain, |_| {
+            record(policy, lifecycle.clone())
+        });
         Ok(())
     }
 }
@@ -85,7 +85,7 @@ impl Follower {
 /// Records this node's settings once the cluster is finalized, or the node is promoted.
 async fn record(policy: Policy, lifecycle: Lifecycle) {
     lifecycle.readied().await;
-    while !lifecycle.is_draining() {
+    loop {
         if let Err(error) = policy.raise(&policy.own).await {
             tracing::warn!(%error, "failed to record this node's security settings; will retry");
         }
@@ -132,7 +132,6 @@ struct Auditing {
     /// What this node has last applied to the log in `basin`.
     retention: Option<Keep>,
     writers: JoinSet<()>,
-    stop: CancellationToken,
 }
 
 impl Auditing {
@@ -180,8 +179,7 @@ impl Auditing {
                 tracing::error!(%error, "failed to open the cluster's audit log; will retry");
                 return AUDIT_PAUSE;
             }
-            self.writers
-                .spawn(writer.run(self.frontend.clone(), self.stop.clone()));
+            self.writers.spawn(writer.run(self.frontend.clone()));
             next = audit;
         }
         self.frontend.audit().switch_to(&next);

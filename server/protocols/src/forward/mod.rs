@@ -27,7 +27,7 @@ use millrace_api::limits::CLAIM_STOP_GRACE;
 use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::extra_head_bytes;
-use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::access::{Access, Entrance, Work};
 use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
@@ -228,7 +228,7 @@ pub(crate) async fn read(
     let is_lost =
         |error: &ServiceError| matches!(error.code(), Some(ErrorCode::Unavailable | ErrorCode::HotServer));
     let stopping = async {
-        access.drained().await;
+        access.stopping(Work::Session).await;
         if route.class.kind.holds_lease() {
             sleep(CLAIM_STOP_GRACE).await;
         }
@@ -241,7 +241,8 @@ pub(crate) async fn read(
     let mut response = match first {
         Some(response) => response?,
         None => {
-            let must_not_wait = began.elapsed() >= LONG_WAIT || access.drained().now_or_never().is_some();
+            let must_not_wait =
+                began.elapsed() >= LONG_WAIT || access.stopping(Work::Session).now_or_never().is_some();
             Box::pin(attempt(Terms {
                 must_not_wait,
                 returned_lease: None,

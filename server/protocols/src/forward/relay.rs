@@ -25,7 +25,7 @@ use millrace_api::name::LocationName;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::{Budget, Held, Lease};
 use millrace_server_base::rpc::error::status;
-use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::access::{Access, Entrance, Permission, Work};
 use millrace_server_service::clusters::{OpenRequest, Pool, ResponseBuffer, SEND_BUFFER_BYTES, Stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -210,7 +210,7 @@ impl Relay {
             .framing
             .filter(|_| self.class.kind == Kind::AppendSession)
             .map(Boundary::new);
-        let (mut drained, mut stops) = (pin!(self.access.drained()), false);
+        let (mut drained, mut stops) = (pin!(self.access.stopping(Work::Session)), false);
         let mut has_sent = false;
         while let Some(chunk) = upload.next_resent() {
             has_sent = true;
@@ -309,7 +309,7 @@ impl Relay {
         let response = tokio::select! {
             biased;
             response = response => response,
-            () = self.access.refusing() => return Err(if self.class.kind.is_repeatable() {
+            () = self.access.stopping(Work::Request) => return Err(if self.class.kind.is_repeatable() {
                 ServiceError::draining()
             } else {
                 self.failed("this node is stopping".into())
@@ -399,9 +399,13 @@ impl Relay {
     ) -> End {
         let began = Instant::now();
         let drained = async {
-            self.access.drained().await;
+            self.access.stopping(Work::Session).await;
             if let Some(framing) = self.class.framing.filter(|it| it.has_events()) {
-                let _ = timeout_at(began + framing.lifetime_min(), self.access.refusing()).await;
+                let _ = timeout_at(
+                    began + framing.lifetime_min(),
+                    self.access.stopping(Work::Request),
+                )
+                .await;
             }
         };
         let (mut drained, mut stops) = (pin!(drained.fuse()), false);
@@ -415,7 +419,7 @@ impl Relay {
             tokio::select! {
                 biased;
                 () = &mut drained, if is_endless && has_position => stops = true,
-                () = self.access.refusing(), if is_endless && !has_position && !stops => stops = true,
+                () = self.access.stopping(Work::Request), if is_endless && !has_position && !stops => stops = true,
                 data = body.data() => {
                     let Some(data) = data.transpose().map_err(|error| self.lost(error))? else {
                         return body.trailers().await.map_err(|error| self.lost(error));
@@ -445,12 +449,12 @@ impl Relay {
         sleep(Duration::from_millis(200)).await;
         let revoked = self
             .access
-            .token_ending()
+            .ending(Permission::Token)
             .map(|why| (why.code() == Some(ErrorCode::Authn)).then_some(why));
         let why = tokio::select! {
             biased;
             Some(why) = revoked => why,
-            why = self.access.membership_ending() => why,
+            why = self.access.ending(Permission::Membership) => why,
         };
         if self.class.kind.is_repeatable() {
             sleep(READ_REVOCATION_GRACE).await;

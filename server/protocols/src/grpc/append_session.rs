@@ -26,7 +26,7 @@ use millrace_server_base::rpc::framing::put_message;
 use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::reply;
 use millrace_server_channel::message::AppendAck;
-use millrace_server_service::access::Access;
+use millrace_server_service::access::{Access, Work};
 use millrace_server_service::operations::{SESSION_WINDOW, SessionInput, Writer};
 use millrace_server_service::session::append::{self, Protocol};
 use tonic::Status;
@@ -63,7 +63,7 @@ async fn first(
 ) -> Result<OpenAppendSession, Status> {
     let first = tokio::select! {
         biased;
-        why = access.ended() => return Err(status(&why)),
+        why = access.interrupted(Work::Session) => return Err(status(&why)),
         first = tokio::time::timeout(OPEN_TIMEOUT, requests.next()) => first,
     };
     let first = first.map_err(|_| {

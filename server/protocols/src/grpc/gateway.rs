@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::framing::{HEAD_LEN, message_len};
-use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::access::{Access, Entrance, Work};
 use prost::Message;
 
 use super::compression;
@@ -95,8 +95,8 @@ async fn first_message(
     tokio::select! {
         biased;
         first = rest.next() => Ok((first, rest)),
-        () = access.drained(), if kind == Kind::AppendSession => Err(ServiceError::draining()),
-        () = access.refusing() => Err(ServiceError::draining()),
+        () = access.stopping(Work::Session), if kind == Kind::AppendSession => Err(ServiceError::draining()),
+        () = access.stopping(Work::Request) => Err(ServiceError::draining()),
     }
 }
 

@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, Either};
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_server_service::access::Permission;
 use millrace_server_service::access::link_basin;
 use millrace_server_service::clusters::{CREDENTIAL, PEER_PATH};
 use millrace_server_service::traffic::Code;
@@ -139,7 +140,7 @@ impl Gateway {
                 let received = tokio::select! {
                     biased;
                     received = body::receive(&budget, &parts.headers, body, body::Kind::Json) => received?,
-                    why = access.ending() => return Err(why.into()),
+                    why = access.ending(Permission::Any) => return Err(why.into()),
                 };
                 parts.headers.remove(header::CONTENT_ENCODING);
                 Box::pin(forward::read(

@@ -11,6 +11,7 @@ use millrace_api::s2s::Compression;
 use millrace_api::scan::ScanError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
+use millrace_server_service::access::Work;
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::types::RecordBatch;
@@ -120,7 +121,7 @@ async fn events(
                 Some(event) => event.map_err(|error| call.access.redact_error(error))?,
                 None => return Ok(nothing_left()),
             },
-            why = call.access.aborted() => return Err(why.into()),
+            why = call.access.interrupted(Work::Request) => return Err(why.into()),
         });
     }
     let mut events = sse::Events::new(format, seen.filter(|_| !is_reset));

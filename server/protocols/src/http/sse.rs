@@ -15,7 +15,7 @@ use millrace_api::read::{ReadRequest, ReadStart};
 use millrace_api::sse::{self, LastEventId, Ping};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output};
-use millrace_server_service::access::Access;
+use millrace_server_service::access::{Access, Work};
 use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
 use millrace_server_service::operations::{Form, ReadSession, Rendering, SharedBatch};
 use millrace_server_service::session::read::{self, Encode};
@@ -218,10 +218,10 @@ pub(super) async fn run(
     match read::run(&frontend, session, &output, events).await? {
         None => output.send(done()).await,
         Some(error) => {
-            if frontend.drained().now_or_never().is_some() {
+            if frontend.stopping(Work::Session).now_or_never().is_some() {
                 let _ = Box::pin(timeout_at(
                     began + Framing::Events.lifetime_min(),
-                    frontend.aborted(),
+                    frontend.interrupted(Work::Request),
                 ))
                 .await;
             }

@@ -13,7 +13,7 @@ use millrace_api::access::Operation;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::lifecycle::condition::Unready;
-use millrace_server_service::access::Entrance;
+use millrace_server_service::access::{Entrance, Work};
 use millrace_server_service::auth::Auth;
 use millrace_server_service::context::RequestContext;
 
@@ -108,7 +108,7 @@ pub(crate) async fn cell(State(app): State<App>, request: Parts) -> Result<Respo
     access.see_cell()?;
     let report = tokio::select! {
         report = (app.overview)() => report?,
-        why = access.aborted() => return Err(why.into()),
+        why = access.interrupted(Work::Request) => return Err(why.into()),
     };
     Ok(reply::counted(&access.responses(), media::JSON, report)?)
 }

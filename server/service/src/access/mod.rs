@@ -54,6 +54,26 @@ pub struct Access {
     link_deadline: Option<Instant>,
 }
 
+/// What a stopping node ends, from first to last.
+#[derive(Clone, Copy)]
+pub enum Work {
+    /// Like a session, or at once if its forwarder cannot wait.
+    LongPoll,
+    /// When draining begins.
+    Session,
+    /// When the node has no time left.
+    Request,
+}
+
+#[derive(Clone, Copy)]
+pub enum Permission {
+    Any,
+    /// The caller's token or read link.
+    Token,
+    /// This cluster's membership of the caller's account.
+    Membership,
+}
+
 impl Access {
     /// Refuses a list before it is built, if the caller's share of memory has no room for a full page.
     fn require_room_for(&self, request: &ListRequest) -> Result<(), ServiceError> {
@@ -63,52 +83,31 @@ impl Access {
             .map(drop)
     }
 
-    /// Resolves when a session has to end early, with the error that says why: the node stops, or the caller's token is
-    /// not valid any more. Cancel safe.
-    pub async fn ended(&self) -> ServiceError {
-        tokio::select! {
-            () = self.frontend.drained() => ServiceError::draining(),
-            why = self.ending() => why,
+    /// Resolves when a stopping node ends this kind of work. Cancel safe.
+    pub async fn stopping(&self, work: Work) {
+        match work {
+            Work::LongPoll => self.frontend.wait_ended(&self.ctx).await,
+            Work::Session => self.frontend.lifecycle().drained().await,
+            Work::Request => self.frontend.lifecycle().refusing().await,
         }
     }
 
-    /// The same for a request that a stopping node finishes while it has time.
-    pub async fn aborted(&self) -> ServiceError {
+    /// Resolves when this part of the caller's permission is no longer valid.
+    pub fn ending(&self, permission: Permission) -> Ending {
+        match permission {
+            Permission::Any => self.ctx.ending().or_at(self.link_deadline),
+            Permission::Token => self.ctx.caller.ending().or_at(self.link_deadline),
+            Permission::Membership => self.ctx.membership.iter().fold(Ending::never(), Ending::or),
+        }
+    }
+
+    /// Resolves at the first of [`Self::stopping`] and [`Self::ending`], with the error for the client. Cancel safe.
+    pub async fn interrupted(&self, work: Work) -> ServiceError {
         tokio::select! {
             biased;
-            () = self.refusing() => ServiceError::draining(),
-            why = self.ending() => why,
+            () = self.stopping(work) => ServiceError::draining(),
+            why = self.ending(Permission::Any) => why,
         }
-    }
-
-    /// Resolves when a stopping node has no time left. Cancel safe.
-    pub async fn refusing(&self) {
-        self.frontend.lifecycle().refusing().await;
-    }
-
-    /// Resolves when a long poll must stop waiting. Cancel safe.
-    pub async fn wait_ended(&self) {
-        self.frontend.wait_ended(&self.ctx).await;
-    }
-
-    /// Resolves when the caller's token or read link is not valid any more, or this cluster may no longer serve them.
-    pub fn ending(&self) -> Ending {
-        self.ctx.ending().or_at(self.link_deadline)
-    }
-
-    /// Only the first of these.
-    pub fn token_ending(&self) -> Ending {
-        self.ctx.caller.ending().or_at(self.link_deadline)
-    }
-
-    /// Only the second.
-    pub fn membership_ending(&self) -> Ending {
-        self.ctx.membership.iter().fold(Ending::never(), Ending::or)
-    }
-
-    /// Resolves when draining begins. Cancel safe.
-    pub async fn drained(&self) {
-        self.frontend.drained().await;
     }
 
     /// Notes the error that a session ends with, for protocols that send it in the body of the response.

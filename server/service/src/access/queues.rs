@@ -10,7 +10,7 @@ use millrace_api::limits::SEEK_STREAMS_MAX;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
 
-use super::Access;
+use super::{Access, Permission};
 use crate::audit::Subject;
 use crate::operations::types::ListRequest;
 use crate::queues::{ClaimOptions, Job, Queue};
@@ -73,7 +73,7 @@ impl Access {
         self.ctx.exchange.may_wait();
         tokio::select! {
             biased;
-            why = self.ending() => Err(why),
+            why = self.ending(Permission::Any) => Err(why),
             job = queue.claim(options) => job.map_err(|error| self.redact_error(error)),
         }
     }

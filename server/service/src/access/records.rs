@@ -11,7 +11,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Limited, LimitedSession};
 use millrace_server_channel::message::AppendAck;
 
-use super::Access;
+use super::{Access, Permission};
 use crate::cipher::RequestKey;
 use crate::operations::types::RecordBatch;
 use crate::operations::{AppendSession, ReadMemory, ReadSession, Writer};
@@ -151,7 +151,7 @@ impl Access {
             // It may wait for longer than the token is valid.
             Some(_) => tokio::select! {
                 batch = batch => batch,
-                why = self.ending() => Err(why),
+                why = self.ending(Permission::Any) => Err(why),
             },
         };
         let batch = batch.map_err(|error| self.redact_error(error))?;

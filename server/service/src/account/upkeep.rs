@@ -31,14 +31,7 @@ type Reservations = BTreeMap<u128, Instant>;
 
 impl Accounts {
     /// Never returns.
-    pub async fn run(&self, auth: Auth, reports: TaskHealth, members: TaskHealth) {
-        tokio::join!(
-            self.keep_reporting(reports),
-            self.keep_checking_members(auth, members)
-        );
-    }
-
-    async fn keep_reporting(&self, health: TaskHealth) {
+    pub async fn keep_reporting(&self, health: TaskHealth) {
         let (mut reservations, problems) = (Reservations::new(), [Problem::Reports, Problem::Disowned]);
         loop {
             let is_complete =
@@ -250,7 +243,7 @@ impl Accounts {
         .await
     }
 
-    async fn keep_checking_members(&self, auth: Auth, health: TaskHealth) {
+    pub async fn keep_checking_members(&self, auth: Auth, health: TaskHealth) {
         loop {
             let home = self
                 .clusters

@@ -31,7 +31,6 @@ use millrace_server_base::error::ServiceError;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::link::{self, Link};
 use super::{Caller, Secret};
@@ -284,19 +283,16 @@ impl Tokens {
         }
     }
 
-    /// Keeps up with the leader, and ends sessions whose tokens are over. Runs until cancelled.
-    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let looks = async {
-            loop {
-                let has_sessions = !self.in_use.lock().is_empty();
-                if self.are_required() || has_sessions {
-                    let _ = timeout(LOOK_INTERVAL, self.confirm()).await;
-                    self.look_at_sessions();
-                }
-                sleep(LOOK_INTERVAL).await;
+    /// Keeps up with the leader, and ends sessions whose tokens are over. Runs until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let has_sessions = !self.in_use.lock().is_empty();
+            if self.are_required() || has_sessions {
+                let _ = timeout(LOOK_INTERVAL, self.confirm()).await;
+                self.look_at_sessions();
             }
-        };
-        stop.run_until_cancelled(looks).await;
+            sleep(LOOK_INTERVAL).await;
+        }
     }
 
     fn look_at_sessions(&self) {

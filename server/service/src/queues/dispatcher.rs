@@ -14,6 +14,7 @@ use millrace_metadata::error::StoreError;
 use millrace_metadata::query::View;
 use millrace_raft::store::changed::{ChangeFeed, Changed};
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::runner::TaskHealth;
 use millrace_server_channel::acked_tails::QueueKey;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -48,6 +49,7 @@ type Doubts = BTreeMap<(u64, QueueKey), BTreeSet<u64>>;
 
 pub struct Dispatcher {
     frontend: Arc<Frontend>,
+    health: TaskHealth,
     lanes: BTreeMap<StreamId, (QueueKey, Lane)>,
     /// The lanes that may have a step to take.
     rotation: Rotation,
@@ -63,9 +65,10 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub fn new(frontend: Arc<Frontend>) -> Self {
+    pub fn new(frontend: Arc<Frontend>, health: TaskHealth) -> Self {
         Self {
             frontend,
+            health,
             lanes: BTreeMap::new(),
             rotation: Rotation::default(),
             feed: None,
@@ -113,10 +116,14 @@ impl Dispatcher {
             let now_ms = frontend.clock.time_for_expiry();
             let filled = frontend.meta.state().at_once(|view| self.fill(view, now_ms));
             let pause = match filled {
-                Ok(batch) if batch.is_empty() && !self.needs_entry => CHECK_INTERVAL,
+                Ok(batch) if batch.is_empty() && !self.needs_entry => {
+                    self.health.idle();
+                    CHECK_INTERVAL
+                }
                 Ok(batch) => self.propose(batch, now_ms, began).await,
                 Err(error) => {
                     tracing::error!(%error, "failed to read the rows of a queue");
+                    self.health.record(0, Some(error));
                     RETRY_PAUSE
                 }
             };
@@ -254,11 +261,13 @@ impl Dispatcher {
                 if std::mem::take(&mut self.needs_entry) {
                     self.release_doubtful();
                 }
+                self.health.idle();
                 return ENTRY_INTERVAL;
             }
             Err(error) => error,
         };
         tracing::debug!(%error, "failed to change queues");
+        self.health.record(batch.len(), Some(&error));
         for (queue, mut request) in batch {
             if let QueueChange::Claim { nonce, lease_ms, .. } = &mut request.change
                 && error.may_have_happened()

@@ -28,7 +28,7 @@ use millrace_server_channel::admission::Cost;
 use millrace_server_channel::message::AppendAck;
 use tokio::time::{Instant, timeout};
 
-use crate::access::Access;
+use crate::access::{Access, Work};
 use crate::operations::{AppendSession, PendingAck, SESSION_WINDOW, SessionInput};
 use crate::traffic::Appends;
 
@@ -96,7 +96,7 @@ async fn take_inputs<P: Protocol>(
     protocol: &mut P,
     owed: Sender<Owed<P>>,
 ) {
-    let ended = pin!(frontend.ended());
+    let ended = pin!(frontend.interrupted(Work::Session));
     let mut ended = rare(ended);
     // Boxed, so that the many sessions that wait for an input have no room for it.
     if let Err(refusal) = Box::pin(wait_for_rates(session, &mut ended)).await {

@@ -15,7 +15,7 @@ use futures::FutureExt;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output, Source};
 
-use crate::access::Access;
+use crate::access::{Access, Permission, Work};
 use crate::auth::Ending;
 use crate::operations::types::{ReadEvent, RecordBatch};
 use crate::operations::{Form, ReadSession, Rendering, SharedBatch};
@@ -52,9 +52,9 @@ pub async fn run<E: Encode + 'static>(
         session,
         encoder,
         chunks: VecDeque::new(),
-        ending: frontend.ending(),
+        ending: frontend.ending(Permission::Any),
     });
-    let mut drained = pin!(frontend.drained());
+    let mut drained = pin!(frontend.stopping(Work::Session));
     loop {
         output.taken().await;
         let is_resumable = reading.session.is_resumable();
@@ -62,7 +62,7 @@ pub async fn run<E: Encode + 'static>(
         let next = Box::pin(async {
             tokio::select! {
                 biased;
-                () = frontend.refusing(), if !is_resumable => Some(Err(ServiceError::draining())),
+                () = frontend.stopping(Work::Request), if !is_resumable => Some(Err(ServiceError::draining())),
                 event = reading.session.next() => event,
             }
         });

@@ -20,7 +20,6 @@ use millrace_server_stores::{class_is_there, redacted, standard};
 use millrace_wal::{LogSettings, Use};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::args::Source;
@@ -278,7 +277,7 @@ impl Here {
         )?;
         let mut looking = JoinSet::new();
         if let Some(zones) = &stores.express {
-            zones.start(&mut looking, &CancellationToken::new());
+            looking.spawn(zones.watch());
             zones.looked(ZONES_PATIENCE).await;
         }
         let cell = stores.cell(meta);

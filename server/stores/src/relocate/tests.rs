@@ -9,7 +9,6 @@ use millrace_testkit::wait::eventually;
 use millrace_wal::{Claim, MemoryStore, Payload, ReadRange, StoreError, WalOptions, create_marker};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::fixture::{Fixture, NODE};
@@ -63,7 +62,7 @@ impl Scene {
         let settings = SETTINGS.map(|url| ExpressZone::Url(url.into()));
         let (sources, wals) = (Sources::new(None, &env), Wals::new(meta.clone(), None));
         let zones = ExpressZones::new(&settings, sources, meta, &env, wals, WalOptions::default());
-        zones.start(&mut self.looking, &CancellationToken::new());
+        self.looking.spawn(zones.watch());
         zones
     }
 

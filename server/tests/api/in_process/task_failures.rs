@@ -1,4 +1,4 @@
-//! Which faults of a store count as failures of a background task.
+//! The metrics of background tasks, and which faults of a store count as their failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, StoreError};
 use tokio::time::sleep;
 
-use crate::cell::{Running, eventually, stream, with_store};
+use crate::cell::{Running, eventually, http_get, stream, with_store};
 use crate::in_process::chains::packing;
 use crate::in_process::zones::Zones;
 
@@ -34,6 +34,25 @@ fn short_graces(settings: &mut Settings) {
 async fn append_to_zones(node: &Running) {
     node.create_as(&stream("s"), StorageClass::Express).await;
     node.append(&stream("s"), &[b"x"]).await.unwrap();
+}
+
+/// A node can spawn a task only with a name, so a new one shows here.
+#[tokio::test(start_paused = true)]
+async fn every_task_has_its_metrics() {
+    let node = Zones::new().start(short_graces).await;
+    let (_, metrics) = http_get(node.http, "/metrics", None).await;
+    let expected = "account-members account-mirror account-reports audit backups chunk-gc chunk-repair claims compaction \
+                    conditions deletion disk-space erasure express-zones gc index limits manifests queues \
+                    retention storage-usage sweep trim ttl upgrade usage version watches";
+    for name in ["backlog", "failures_total", "last_success_timestamp_seconds"] {
+        let start = format!("millrace_task_{name}{{task=\"");
+        let tasks = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix(&start)?.split('"').next());
+        assert_eq!(Vec::from_iter(tasks).join(" "), expected, "{name}");
+    }
+    assert!(metric(&node, "last_success_timestamp_seconds", "conditions").await > 0);
+    node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,7 +29,6 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 pub use self::log::{Change, Entry, MoveLog, Outcome};
 use millrace_server_base::config::{Balance, BalanceConfig};
@@ -64,16 +63,9 @@ struct Leading {
 }
 
 impl Balancer {
-    /// Until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        let mut moving = JoinSet::new();
-        let balancer = Arc::new(self);
-        stop.run_until_cancelled(balancer.lead(&mut moving)).await;
-        moving.shutdown().await;
-    }
-
-    /// Never ends. `moving` has the transfers under way.
-    async fn lead(self: Arc<Self>, moving: &mut JoinSet<bool>) {
+    /// Runs until it is dropped, which also ends its transfers.
+    pub async fn run(self: Arc<Self>) {
+        let mut moving = JoinSet::<bool>::new();
         let pace = Pace::of(&self.config, self.looks_every);
         let every = pace.interval.min(self.control.heartbeat_interval());
         let (mut leading, mut first_seen) = (None::<Leading>, FirstSeen::default());

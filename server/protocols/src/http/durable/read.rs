@@ -17,7 +17,7 @@ use millrace_api::record::metered_bytes;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::{Held, Lease};
 use millrace_server_base::rpc::output::{Broken, Output, written_by};
-use millrace_server_service::access::Access;
+use millrace_server_service::access::{Access, Work};
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::durable::{DurableError, Page, Reader, Start};
 use millrace_server_service::traffic::Code;
@@ -292,7 +292,7 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
             biased;
             page = next_page(access, &mut reader) => page?,
             _ = &mut over => break,
-            () = access.wait_ended(), if is_up_to_date => break,
+            () = access.stopping(Work::LongPoll), if is_up_to_date => break,
         };
         if is_binary(&reader) && may_end_within_append(&page) {
             // The headers need an end, and only the tail is known to lie between two appends.
@@ -386,7 +386,7 @@ fn head(request: &StreamRequest, reader: &Reader, start: Start, page: &Page, cac
 
 /// Fails when a stopping node has no time left, or the caller's token ends. Cancel safe.
 pub(super) async fn next_page(access: &Access, reader: &mut Reader) -> Result<Page, Failure> {
-    next_page_unless(access.aborted(), access, reader).await
+    next_page_unless(access.interrupted(Work::Request), access, reader).await
 }
 
 pub(super) async fn next_page_unless(

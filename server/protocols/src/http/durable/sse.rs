@@ -19,7 +19,7 @@ use futures::FutureExt;
 use millrace_api::durable::Offset;
 use millrace_api::position::{SeqNum, Timestamp};
 use millrace_server_base::rpc::output::{Broken, Output, Source, written_by};
-use millrace_server_service::access::Access;
+use millrace_server_service::access::{Access, Permission, Work};
 use millrace_server_service::auth::Ending;
 use millrace_server_service::operations::Form;
 use millrace_server_service::operations::durable::{Page, Reader};
@@ -152,7 +152,7 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
     let follower = Box::new(Follower {
         events,
         access: access.for_session(),
-        ending: access.ending(),
+        ending: access.ending(Permission::Any),
         lifetime: Box::pin(sleep(RESPONSE_LIFETIME)),
         suffix: None,
     });
@@ -189,11 +189,11 @@ impl Follower {
             };
             send(&output, chunk).await?;
         }
-        if !self.events.is_closed && self.access.drained().now_or_never().is_some() {
+        if !self.events.is_closed && self.access.stopping(Work::Session).now_or_never().is_some() {
             let began = self.lifetime.deadline() - RESPONSE_LIFETIME;
             let _ = Box::pin(timeout_at(
                 began + Framing::DurableEvents.lifetime_min(),
-                self.access.aborted(),
+                self.access.interrupted(Work::Request),
             ))
             .await;
         }
@@ -269,7 +269,7 @@ impl Events {
             // normal end.
             next_page(access, &mut self.reader).await?
         } else {
-            next_page_unless(access.ended(), access, &mut self.reader).await?
+            next_page_unless(access.interrupted(Work::Session), access, &mut self.reader).await?
         };
         let is_known = self
             .told
