@@ -126,6 +126,8 @@ pub use self::info::{BasinInfo, Outcome, StreamInfo};
 pub use self::link::ReadLink;
 pub use self::list::{ListOptions, Page};
 pub use self::locations::Location;
+#[doc(hidden)]
+pub use self::queue::worker;
 pub use self::queue::{
     ClaimOptions, Job, Queue, QueueConfig, QueuePage, QueuedStream, StreamState, WorkOptions,
 };

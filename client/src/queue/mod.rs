@@ -2,6 +2,8 @@
 
 mod steer;
 mod work;
+#[doc(hidden)]
+pub mod worker;
 
 use std::time::Duration;
 

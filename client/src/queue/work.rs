@@ -1,4 +1,4 @@
-//! A worker's loop: claim, run the handler while extending its lease, and report the result.
+//! Runs a handler for each job of a queue.
 
 use std::fmt::Display;
 use std::future::pending;
@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryStreamExt};
-use millrace_api::error::ErrorCode;
-use millrace_api::limits::{CLAIM_STOP_GRACE, LEASE_DEFAULT, REPORT_PATIENCE, attempt_timeout};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use millrace_api::limits::LEASE_DEFAULT;
+use tokio::time::timeout;
 
+use super::worker::{self, HeldLease, LeaseRequest, STREAM_ERRORS, Worker};
 use super::{ClaimOptions, Job, Queue};
 use crate::Error;
+use crate::retry::Backoff;
 
 /// The options of [`Queue::work`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,68 +118,33 @@ impl Queue {
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
-        let (stop, handler) = (stop.shared(), &handler);
-        let slots = (0..options.concurrency).map(|_| {
-            let stop = stop.clone();
-            async move {
-                while let Some(job) = self.next_job(options, stop.clone()).await? {
-                    self.run(job, options, handler, stop.clone()).await;
-                }
-                Ok::<_, Error>(())
+        let (queue, stop, handler) = (self, stop.shared(), &handler);
+        let pool = &Pool { queue, options, stop };
+        let slots = (0..options.concurrency).map(|_| async move {
+            while let Some(job) = worker::next_job(pool).await? {
+                pool.run(job, handler).await;
             }
+            Ok::<_, Error>(())
         });
         let mut slots: FuturesUnordered<_> = slots.collect();
         while slots.try_next().await?.is_some() {}
         Ok(())
     }
+}
 
-    /// `None` once `stop` is ready.
-    async fn next_job(
-        &self,
-        WorkOptions { lease, count, .. }: WorkOptions,
-        stop: impl Future<Output = ()> + Clone,
-    ) -> Result<Option<Job>, Error> {
-        let options = ClaimOptions {
-            wait: None,
-            lease: Some(lease),
-            count,
-        };
-        let mut backoff = self.stream.shared().backoff();
-        let mut is_stopped = stop.clone().now_or_never().is_some();
-        while !is_stopped {
-            let claimed = tokio::select! {
-                biased;
-                claimed = self.claim(options) => claimed,
-                () = stop.clone().then(|()| sleep(CLAIM_STOP_GRACE)) => break,
-            };
-            let pause = match claimed {
-                Ok(Some(job)) => return Ok(Some(job)),
-                Ok(None) => {
-                    backoff.reset();
-                    // A stopping node answers at once.
-                    self.stream.shared().policy.delay_min
-                }
-                Err(error) if error.retryable() || is_about_one_stream(&error) => {
-                    tracing::warn!(queue = self.name(), %error, "failed to claim a stream; retrying");
-                    backoff.next(&error)
-                }
-                Err(error) => return Err(error),
-            };
-            is_stopped = timeout(pause, stop.clone()).await.is_ok();
-        }
-        Ok(None)
-    }
+struct Pool<'a, S> {
+    queue: &'a Queue,
+    options: WorkOptions,
+    stop: S,
+}
 
-    async fn run<F, E>(
-        &self,
-        job: Job,
-        options: WorkOptions,
-        handler: &impl Fn(Job) -> F,
-        stop: impl Future<Output = ()>,
-    ) where
+impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
+    async fn run<F, E>(&self, job: Job, handler: &impl Fn(Job) -> F)
+    where
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
+        let options = self.options;
         let (stream, lease, next) = (job.stream.clone(), job.lease.clone(), job.next);
         if job.skipped > 0 {
             tracing::warn!(
@@ -206,127 +172,71 @@ impl Queue {
                 format!("the handler timed out after {:?}", options.timeout),
             )),
         });
-        let limit = &mut AttemptLimit::new(options.lease);
-        let result = tokio::select! {
-            biased;
-            result = handled => result,
-            error = self.keep_lease(&lease, options.lease, limit) => {
-                return tracing::warn!(stream, %error, "lost the lease; canceled the handler");
-            }
+        let mut held = HeldLease::new(self, &lease);
+        let result = match held.keep_during(handled).await {
+            Ok(result) => result,
+            Err(error) => return tracing::warn!(stream, error, "lost the lease; canceled the handler"),
         };
-        let stopped = stop.then(|()| sleep(options.lease));
-        let deadline = timeout(options.lease.max(REPORT_PATIENCE), stopped).map(drop);
-        let reported = match &result {
-            Ok(()) => {
-                self.retry_until(deadline, limit, |limit| self.ack_within(limit, &lease, next))
-                    .await
-            }
+        let request = match &result {
+            Ok(()) => LeaseRequest::Ack { next },
             Err((summary, error)) => {
                 tracing::warn!(stream, error, "the handler failed");
-                let error = if options.store_errors {
-                    error.as_str()
-                } else {
-                    summary
-                };
-                self.retry_until(deadline, limit, |limit| self.fail_within(limit, &lease, error))
-                    .await
+                let error = if options.store_errors { error } else { *summary };
+                LeaseRequest::Fail { error }
             }
         };
-        if let Err(error) = reported {
-            tracing::warn!(stream, %error, "could not confirm a job's result; it may be delivered again");
+        if let Err(error) = held.report(request).await {
+            tracing::warn!(
+                stream,
+                error,
+                "could not confirm a job's result; it may be delivered again"
+            );
         }
     }
+}
 
-    /// Returns when the lease is lost, or may have expired.
-    async fn keep_lease(&self, lease: &str, duration: Duration, limit: &mut AttemptLimit) -> Error {
-        let mut renewed = Instant::now();
-        loop {
-            sleep_until(renewed + duration / 3).await;
-            let extend = |limit| async move {
-                let sent = Instant::now();
-                self.extend_within(limit, lease, duration).await.map(|()| sent)
-            };
-            match self
-                .retry_until(sleep_until(renewed + duration), limit, extend)
-                .await
-            {
-                Ok(sent) => renewed = sent,
-                Err(error) => return error,
-            }
-        }
+impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
+    type Job = Job;
+    type Lease = str;
+    type Error = Error;
+    type Backoff = Backoff;
+
+    fn lease_duration(&self) -> Duration {
+        self.options.lease
     }
 
-    async fn retry_until<T, F>(
-        &self,
-        deadline: impl Future<Output = ()>,
-        limit: &mut AttemptLimit,
-        call: impl Fn(Duration) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let (mut backoff, began) = (self.stream.shared().backoff(), Instant::now());
-        let attempts = async {
-            loop {
-                let sent = Instant::now();
-                let result = call(limit.current).await;
-                limit.learn(sent.elapsed());
-                match result {
-                    Err(error) if error.retryable() => sleep(backoff.next(&error)).await,
-                    done => return done,
-                }
-            }
+    async fn stopped(&self) {
+        self.stop.clone().await;
+    }
+
+    async fn claim(&self) -> Result<Option<Job>, Error> {
+        let options = ClaimOptions {
+            wait: None,
+            lease: Some(self.options.lease),
+            count: self.options.count,
         };
-        tokio::select! {
-            biased;
-            done = attempts => done,
-            () = deadline => Err(Error::Timeout(began.elapsed())),
-        }
+        self.queue.claim(options).await.or_else(|error| {
+            let is_about_one_stream = STREAM_ERRORS.iter().any(|it| error.code() == Some(it.as_str()));
+            if is_about_one_stream || error.retryable() {
+                tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
+            }
+            if is_about_one_stream { Ok(None) } else { Err(error) }
+        })
     }
-}
 
-/// The time for one attempt of a request about a lease. It follows a slow server, also when the client does not retry.
-struct AttemptLimit {
-    least: Duration,
-    current: Duration,
-}
-
-impl AttemptLimit {
-    fn new(lease: Duration) -> Self {
-        let least = attempt_timeout(lease);
-        Self {
-            least,
-            current: least,
+    async fn send(&self, lease: &str, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {
+        match request {
+            LeaseRequest::Extend => self.queue.extend_within(limit, lease, self.options.lease).await,
+            LeaseRequest::Ack { next } => self.queue.ack_within(limit, lease, next).await,
+            LeaseRequest::Fail { error } => self.queue.fail_within(limit, lease, error).await,
         }
     }
 
-    /// A quick call resets it, so that occasional hangs do not add up.
-    fn learn(&mut self, took: Duration) {
-        self.current = if took < self.least {
-            self.least
-        } else {
-            self.current.max(took.mul_f32(1.25))
-        };
+    fn backoff(&self) -> Backoff {
+        self.queue.stream.shared().backoff()
     }
-}
 
-/// The server has counted it as that stream's failure, and the next claim gets another.
-fn is_about_one_stream(error: &Error) -> bool {
-    [ErrorCode::BadHeader, ErrorCode::DecryptionFailed]
-        .iter()
-        .any(|code| error.code() == Some(code.as_str()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_limit_of_an_attempt_stays_high_until_a_call_is_quick() {
-        let mut limit = AttemptLimit::new(Duration::from_secs(15));
-        for (took, expected) in [(4, 5), (8, 10), (4, 10), (1, 3)] {
-            limit.learn(Duration::from_secs(took));
-            assert_eq!(limit.current, Duration::from_secs(expected));
-        }
+    fn pause(backoff: &mut Backoff, error: &Error) -> Option<Duration> {
+        error.retryable().then(|| backoff.next(error))
     }
 }

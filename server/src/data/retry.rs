@@ -20,15 +20,19 @@ pub struct Backoff {
 impl Backoff {
     /// Waits for the next attempt. Returns the error if `resend` forbids one, or failures have lasted for `limit`.
     pub async fn after(&mut self, error: Error, resend: Resend, limit: Duration) -> Result<()> {
+        sleep(self.pause(&error, resend, limit).ok_or(error)?).await;
+        Ok(())
+    }
+
+    pub fn pause(&mut self, error: &Error, resend: Resend, limit: Duration) -> Option<Duration> {
         let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-        if !resend.allows(&error) || failing_for >= limit {
-            return Err(error);
+        if !resend.allows(error) || failing_for >= limit {
+            return None;
         }
         if failing_for > PAUSE_MAX && !std::mem::replace(&mut self.has_warned, true) {
             super::note(&format!("millrace: warning: {error}; retrying"));
         }
-        sleep(failing_for.clamp(PAUSE_MIN, PAUSE_MAX)).await;
-        Ok(())
+        Some(failing_for.clamp(PAUSE_MIN, PAUSE_MAX))
     }
 }
 

@@ -13,19 +13,17 @@ use futures::FutureExt;
 use futures::future::{join_all, pending};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
-use millrace_api::limits::{
-    BATCH_RECORDS_MAX, CLAIM_STOP_GRACE, LEASE_MAX, REPORT_PATIENCE, attempt_timeout,
-};
+use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
+use millrace_client::worker::{self, HeldLease, LeaseRequest, STREAM_ERRORS};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
 use rustix::io::Errno;
-use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::program::{self, JobError, Programs, log};
@@ -41,8 +39,6 @@ use crate::supervisor::GRACE;
 
 /// Claims that wait at once. Each counts as a session.
 const CLAIMS_MAX: usize = 8;
-/// After a claim without a job, which a stopping node answers at once.
-const PAUSE: Duration = Duration::from_millis(50);
 /// Signals within this time are one. `timeout`, for example, signals both its child and its process group.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
@@ -206,62 +202,30 @@ impl Worker {
         Ok(())
     }
 
-    /// Resolves this long after the stop has begun, or after the call if that is later.
-    async fn stopped_for(&self, time: Duration) {
-        self.stop.cancelled().await;
-        sleep(time).await;
-    }
-
     /// `None` once the worker stops.
     async fn next_job(&self) -> Result<Option<(Claimed, ReadBatch)>> {
         let _turn = self.claims.acquire().await;
         log::wait_for_room(|| self.stop.is_cancelled()).await;
-        let request = ClaimRequest {
-            wait: None,
-            lease_secs: Some(self.args.lease),
-            count: Some(self.args.count),
-        };
-        let mut backoff = Backoff::default();
-        while !self.stop.is_cancelled() {
-            let claimed = tokio::select! {
-                biased;
-                claimed = self.queue.api.claim(request) => claimed,
-                () = self.stopped_for(CLAIM_STOP_GRACE) => break,
-            };
-            match claimed {
-                Ok(Some(job)) => return Ok(Some(job)),
-                Ok(None) => backoff = Backoff::default(),
-                // The server has counted it as that stream's failure.
-                Err(error)
-                    if [ErrorCode::BadHeader, ErrorCode::DecryptionFailed]
-                        .iter()
-                        .any(|it| error.has_code(*it)) =>
-                {
-                    note(&format!("millrace: warning: {}", Failure::from(error)));
-                }
-                Err(error) if error.has_code(ErrorCode::BadPath) => {
-                    return Err(Exit::Other.because(format!(
-                        "the server does not support queues: {}",
-                        Failure::from(error)
-                    )));
-                }
-                Err(error) => {
-                    let pause = backoff.after(error, Resend::Idempotent, Duration::MAX);
-                    self.stop.run_until_cancelled(pause).await.transpose()?;
-                }
+        worker::next_job(self).await.map_err(|error| {
+            if error.has_code(ErrorCode::BadPath) {
+                Exit::Other.because(format!(
+                    "the server does not support queues: {}",
+                    Failure::from(error)
+                ))
+            } else {
+                error.into()
             }
-            sleep(PAUSE).await;
-        }
-        Ok(None)
+        })
     }
 
     /// Fails only if the program cannot be started for any job.
     async fn handle(&self, programs: &Programs, job: &Claimed, input: &str) -> Result<()> {
+        let mut lease = HeldLease::new(self, &job.lease);
         let mut program = match programs.start(&self.args.program, &self.args.queue.basin, job) {
             Ok(program) => program,
             Err(error) => {
                 let why = format!("failed to start {}: {error}", self.args.program[0].display());
-                self.report(job, Err(why.clone().into())).await;
+                self.report(job, lease, Err(why.clone().into())).await;
                 return if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
                     Err(Exit::Invalid
                         .because(format!("{why}; a script needs a first line such as #!/bin/sh")))
@@ -281,13 +245,8 @@ impl Worker {
             }
             result
         };
-        let ended = tokio::select! {
-            biased;
-            result = run => Ok(result),
-            error = self.keep_lease(job.lease) => Err(error),
-        };
-        match ended {
-            Ok(result) => self.report(job, result).await,
+        match lease.keep_during(run).await {
+            Ok(result) => self.report(job, lease, result).await,
             Err(error) => {
                 program.stop().await;
                 warn(
@@ -297,103 +256,85 @@ impl Worker {
             }
         }
         // While standard output is not being read, further jobs would only time out.
-        tokio::select! { () = program.flush() => {}, () = self.stopped_for(GRACE) => {} }
+        tokio::select! { () = program.flush() => {}, () = worker::stopped_for(self, GRACE) => {} }
         Ok(())
     }
 
-    async fn report(&self, job: &Claimed, result: Result<(), JobError>) {
-        let lease = job.lease;
-        let deadline = async {
-            let _ = timeout(self.lease().max(REPORT_PATIENCE), self.stopped_for(self.lease())).await;
+    async fn report(&self, job: &Claimed, lease: HeldLease<'_, Self>, result: Result<(), JobError>) {
+        let error = result.err().map(|JobError { reason, last_line }| {
+            let full = last_line.map_or_else(|| reason.clone(), |line| format!("{reason}: {line}"));
+            warn(job, &format!("attempt {} failed: {full}", job.attempt));
+            if self.args.store_errors { full } else { reason }
+        });
+        let request = match &error {
+            Some(error) => LeaseRequest::Fail { error },
+            None => LeaseRequest::Ack { next: job.next },
         };
-        let reported = match result {
-            Ok(()) => {
-                self.post(
-                    "/ack",
-                    &AckRequest {
-                        lease,
-                        next: job.next,
-                    },
-                    deadline,
-                )
-                .await
-            }
-            Err(JobError { reason, last_line }) => {
-                let full = last_line.map_or_else(|| reason.clone(), |line| format!("{reason}: {line}"));
-                warn(job, &format!("attempt {} failed: {full}", job.attempt));
-                self.post(
-                    "/fail",
-                    &FailRequest {
-                        lease,
-                        error: Some(if self.args.store_errors { full } else { reason }),
-                    },
-                    deadline,
-                )
-                .await
-            }
-        };
-        if let Err(error) = reported {
+        if let Err(error) = lease.report(request).await {
             warn(
                 job,
                 &format!("could not confirm the result, so the job may run again: {error}"),
             );
         }
     }
+}
 
-    /// Returns when the lease is lost, or may have expired.
-    async fn keep_lease(&self, lease: Lease) -> Failure {
-        let (request, mut renewed) = (
-            ExtendRequest {
-                lease,
-                lease_secs: Some(self.args.lease),
-            },
-            Instant::now(),
-        );
-        loop {
-            sleep_until(renewed + self.lease() / 3).await;
-            match self
-                .post("/extend", &request, sleep_until(renewed + self.lease()))
-                .await
-            {
-                Ok(sent) => renewed = sent,
-                Err(error) => return error,
+impl worker::Worker for Worker {
+    type Job = (Claimed, ReadBatch);
+    type Lease = Lease;
+    type Error = Error;
+    type Backoff = Backoff;
+
+    fn lease_duration(&self) -> Duration {
+        Duration::from_secs(self.args.lease.into())
+    }
+
+    async fn stopped(&self) {
+        self.stop.cancelled().await;
+    }
+
+    async fn claim(&self) -> Result<Option<Self::Job>, Error> {
+        let request = ClaimRequest {
+            wait: None,
+            lease_secs: Some(self.args.lease),
+            count: Some(self.args.count),
+        };
+        match self.queue.api.claim(request).await {
+            Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
+                note(&format!("millrace: warning: {}", Failure::from(error)));
+                Ok(None)
             }
+            claimed => claimed,
         }
     }
 
-    /// Retries until the deadline. Returns when the successful attempt was sent.
-    async fn post(
-        &self,
-        suffix: &str,
-        body: &impl Serialize,
-        deadline: impl Future<Output = ()>,
-    ) -> Result<Instant> {
-        let mut why = "the server did not answer in time".to_owned();
-        let attempts = async {
-            let (mut backoff, mut limit) = (Backoff::default(), attempt_timeout(self.lease()));
-            loop {
-                let (sent, request) = (Instant::now(), self.queue.api.request(Method::POST, suffix));
-                match timeout(limit, request.json(body).fetch()).await {
-                    Ok(Ok(_)) => return Ok::<_, Error>(sent),
-                    Ok(Err(error)) => {
-                        why = error.to_string();
-                        backoff.after(error, Resend::Idempotent, Duration::MAX).await?;
-                    }
-                    // A proxy may pick a healthy node next, or the server may only be slow.
-                    Err(_) => limit += limit / 4,
-                }
-            }
+    async fn send(&self, &lease: &Lease, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {
+        let (post, lease_secs) = (
+            |suffix| self.queue.api.request(Method::POST, suffix),
+            Some(self.args.lease),
+        );
+        let request = match request {
+            LeaseRequest::Extend => post("/extend").json(&ExtendRequest { lease, lease_secs }),
+            LeaseRequest::Ack { next } => post("/ack").json(&AckRequest { lease, next }),
+            LeaseRequest::Fail { error } => post("/fail").json(&FailRequest {
+                lease,
+                error: Some(error.into()),
+            }),
         };
-        let sent = tokio::select! {
-            biased;
-            sent = attempts => Some(sent?),
-            () = deadline => None,
-        };
-        sent.ok_or_else(|| Exit::Unavailable.because(why))
+        // A proxy may pick a healthy node next, or the server may only be slow.
+        let timed_out = |_| Error::Temporary("the server did not answer in time".into());
+        timeout(limit, request.fetch())
+            .await
+            .map_err(timed_out)?
+            .map(drop)
     }
 
-    fn lease(&self) -> Duration {
-        Duration::from_secs(self.args.lease.into())
+    fn backoff(&self) -> Backoff {
+        Backoff::default()
+    }
+
+    fn pause(backoff: &mut Backoff, error: &Error) -> Option<Duration> {
+        backoff.pause(error, Resend::Idempotent, Duration::MAX)
     }
 }
 
@@ -470,7 +411,14 @@ mod tests {
             claims: Semaphore::new(CLAIMS_MAX),
             stop: CancellationToken::new(),
         };
-        worker.post("/extend", &(), sleep(LEASE_DEFAULT)).await.unwrap();
+        let lease = Lease {
+            stream: millrace_api::id::StreamId(1),
+            nonce: 1,
+        };
+        HeldLease::new(&worker, &lease)
+            .report(LeaseRequest::Extend)
+            .await
+            .unwrap();
         assert!(HAS_HUNG.load(SeqCst));
     }
 }
