@@ -199,6 +199,29 @@ async fn lease_left_ms_after_slow_commits() -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_of_queues_that_times_out_counts_as_a_failure_of_their_task() {
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = with_job(dir.path(), env, metadata_in_store).await;
+    let failures = async || {
+        node.metric(r#"millrace_task_failures_total{task="queues"}"#)
+            .await
+    };
+    let Claimed { lease, next, .. } = claim(&node).await;
+    assert_eq!(failures().await, Some(0));
+    let (least, most) = (Duration::from_secs(15), Duration::from_secs(15));
+    faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
+    let (access, queue) = (access(&node).await, stream("q"));
+    access
+        .ack(&node.basin, &queue, AckRequest { lease, next })
+        .await
+        .unwrap_err();
+    eventually("it is counted", async || failures().await > Some(0)).await;
+    faults.heal();
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stop_waits_for_two_slow_commits_to_give_back_a_lease() {
     // Now and then, a commit also waits for an unrelated one.
     eventually("the lease is given back", is_lease_given_back_with_slow_commits).await;
