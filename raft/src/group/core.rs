@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
@@ -21,7 +22,7 @@ use super::runtime::{GroupRuntime, StopOnDrop};
 use crate::error::MetaError;
 use crate::identity::Identity;
 use crate::knowledge::Knowledge;
-use crate::network::{Book, Followed, Network, Transfers};
+use crate::network::{Book, Contact, Followed, Network, Transfers};
 use crate::store::blocking::Blocking;
 use crate::store::dir::{MetaDir, Owner};
 use crate::store::incarnations::Incarnations;
@@ -36,6 +37,7 @@ pub struct Core {
     raft: Raft,
     runtime: GroupRuntime,
     log: Held,
+    is_stopping: Arc<AtomicBool>,
 }
 
 /// The parts of a member once its directory is open.
@@ -46,6 +48,7 @@ pub struct Started {
     pub identity: Identity,
     pub incarnations: Arc<Incarnations>,
     pub book: Book,
+    pub contact: Contact,
     pub followed: Followed,
     pub laggards: Laggards,
 }
@@ -70,11 +73,13 @@ impl Core {
                         raft: parts.raft,
                         runtime,
                         log: parts.log,
+                        is_stopping: Arc::default(),
                     },
                     machine: parts.machine,
                     identity: parts.identity,
                     incarnations: parts.incarnations,
                     book: parts.book,
+                    contact: parts.contact,
                     followed: parts.followed,
                     laggards,
                 })
@@ -97,16 +102,19 @@ impl Core {
     /// Gives the reason when the core ends without having been stopped. Ends it if `machine` differs from the leader's.
     pub fn watch_failure(&self, machine: &Machine) -> watch::Receiver<Option<Arc<str>>> {
         let (failed, watched) = watch::channel(None);
-        // `metrics` changes with every entry. `role` rarely does, and closes when the core has ended.
+        // `role` changes less often than `metrics`, and closes when the core has ended.
         let (metrics, mut role) = (self.raft.metrics(), self.raft.server_metrics());
         let (raft, mismatch) = (self.raft.clone(), machine.sums().mismatch());
+        let is_stopping = self.is_stopping.clone();
         self.spawn(async move {
             let mut mismatch = std::pin::pin!(mismatch);
             let mut gone = false;
             loop {
                 let state = metrics.borrow_watched().running_state.clone();
                 let fatal = match state {
-                    Err(Fatal::Stopped) => return,
+                    Err(Fatal::Stopped) if is_stopping.load(SeqCst) => return,
+                    // The core stops without an error when its state machine is gone.
+                    Err(Fatal::Stopped) => "the Raft state machine panicked".to_owned(),
                     Err(fatal) => fatal.to_string(),
                     // The core gives a reason when it ends, unless it panics.
                     Ok(()) if gone => "the Raft task panicked".to_owned(),
@@ -132,6 +140,7 @@ impl Core {
     }
 
     pub async fn stop(&self) {
+        self.is_stopping.store(true, SeqCst);
         let raft = self.raft.clone();
         // The task ends even if the caller goes away.
         let stopped = self
@@ -162,6 +171,7 @@ struct Parts {
     identity: Identity,
     incarnations: Arc<Incarnations>,
     book: Book,
+    contact: Contact,
     followed: Followed,
     purger: Purger,
     log: Held,
@@ -217,10 +227,12 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
     age::check(own, members.into_iter(), options.transport.clone(), &machine).await?;
     let (book, followed) = (Book::default(), Followed::start());
     let transfers = Transfers::default();
+    let contact = Contact::new(options.node.0, options.timing.election_timeout_max);
     let network = Network {
         transport: options.transport.clone(),
         blocking,
         book: book.clone(),
+        contact: contact.clone(),
         followed: followed.clone(),
         transfers: transfers.clone(),
     };
@@ -234,6 +246,7 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         identity,
         incarnations,
         book,
+        contact,
         followed,
         purger,
         log: held,

@@ -183,7 +183,7 @@ impl Meta {
         let (core, identity) = (started.core, started.identity);
         let (proposals, proposed) = mpsc::channel(queue);
         let (readers, reading) = mpsc::channel(queue);
-        let (router, follow) = Router::new(core.raft().clone(), transport, started.book);
+        let (router, follow) = Router::new(core.raft().clone(), transport, started.book, started.contact);
         core.spawn(follow);
         core.spawn(batcher::run(router.clone(), proposed));
         core.spawn(linearizer::run(router.clone(), timing.propose_timeout, reading));

@@ -135,8 +135,6 @@ pub(super) fn config(options: &MetaOptions) -> Result<Config, MetaError> {
         election_timeout_min: ms(timing.election_timeout_min),
         election_timeout_max: ms(timing.election_timeout_max),
         enable_pre_vote: Some(true),
-        // At least twice the longest election, because the lease has to end first.
-        quorum_loss_probe_interval: Some(ms(timing.election_timeout_max).saturating_mul(2)),
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(unsnapshotted_max),
         replication_lag_threshold: kept.saturating_mul(2),

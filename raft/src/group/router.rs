@@ -8,7 +8,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
-use crate::network::{Book, Call, Peer, Transport, TransportError};
+use crate::network::{Book, Call, Contact, Peer, Transport, TransportError};
 use crate::store::machine::Raft;
 
 /// An attempt is repeated after this time even without news of a leader.
@@ -48,6 +48,7 @@ impl Router {
         raft: Raft,
         transport: Arc<dyn Transport>,
         book: Book,
+        contact: Contact,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (sender, seen) = watch::channel(Leadership::default());
         let router = Self {
@@ -56,7 +57,7 @@ impl Router {
             book: book.clone(),
             seen,
         };
-        (router, follow(raft, book, sender))
+        (router, follow(raft, book, contact, sender))
     }
 
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -125,7 +126,7 @@ impl Router {
     }
 }
 
-async fn follow(raft: Raft, book: Book, sender: watch::Sender<Leadership>) {
+async fn follow(raft: Raft, book: Book, contact: Contact, sender: watch::Sender<Leadership>) {
     let mut metrics = raft.metrics();
     drop(raft);
     let mut membership_at = None;
@@ -137,6 +138,7 @@ async fn follow(raft: Raft, book: Book, sender: watch::Sender<Leadership>) {
             membership_at = Some(*stored.log_id());
             let nodes = stored.membership().nodes().map(|(id, node)| (*id, node.clone()));
             *book.write() = nodes.collect();
+            contact.set_voters(stored.membership().get_joint_config().clone());
         }
         let seen = Leadership {
             term: now.current_term,

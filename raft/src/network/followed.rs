@@ -56,6 +56,11 @@ impl Followed {
         notes.follow(leader, Instant::now());
     }
 
+    /// Whether this member has followed no leader since it started.
+    pub fn is_fresh(&self) -> bool {
+        self.0.lock().newest.is_none()
+    }
+
     /// For how long this member has followed nobody but `leader`.
     pub fn others_ago(&self, leader: LeaderId) -> Duration {
         self.0.lock().others(leader).elapsed()

@@ -50,8 +50,15 @@ pub async fn serve_raft(
             Ok(rpc::encode_vote_response(&answer.map_err(closed)?))
         }
         Call::PreVote => {
-            let answer = raft.pre_vote(vote_request(raft, request).await?).await;
-            Ok(rpc::encode_vote_response(&answer.map_err(closed)?))
+            let request = vote_request(raft, request).await?;
+            let mut answer = raft.pre_vote(request.clone()).await.map_err(closed)?;
+            // After a start, openraft honors the lease of its last leader, even against that leader's own pre-vote. A
+            // restart of all nodes would take twice as long. The vote itself has this exception already.
+            answer.vote_granted |= followed.is_fresh()
+                && request.vote.leader_id.node_id == answer.vote.leader_id.node_id
+                && request.vote > answer.vote
+                && request.last_log_id >= answer.last_log_id;
+            Ok(rpc::encode_vote_response(&answer))
         }
         Call::TransferLeader => {
             let answer = raft

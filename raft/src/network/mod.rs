@@ -5,6 +5,7 @@
 //!  openraft, group ─► outbound ─► Transport ═══► Meta::serve, Meta::receive_snapshot ─► inbound ─► openraft, store
 //! ```
 
+mod contact;
 mod followed;
 mod inbound;
 mod outbound;
@@ -23,6 +24,7 @@ use millrace_metadata::id::DirectoryId;
 use millrace_metadata::record::MemberNode;
 use parking_lot::RwLock;
 
+pub(crate) use self::contact::Contact;
 pub(crate) use self::followed::Followed;
 pub use self::inbound::IncomingSnapshot;
 pub(crate) use self::inbound::{receive_snapshot, serve_raft};

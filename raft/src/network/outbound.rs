@@ -17,7 +17,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Call, Followed, Peer, Pieces, Transfers, Transport, TransportError};
+use super::{Call, Contact, Followed, Peer, Pieces, Transfers, Transport, TransportError};
 use crate::codec::rpc::{self, Appended, Candidacy};
 use crate::network::Book;
 use crate::store::blocking::Blocking;
@@ -40,6 +40,7 @@ pub struct Network {
     pub blocking: Blocking,
     /// The current addresses. Links that were made earlier follow them, too.
     pub book: Book,
+    pub contact: Contact,
     pub followed: Followed,
     pub transfers: Transfers,
 }
@@ -53,6 +54,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             book: self.book.clone(),
             transport: self.transport.clone(),
             blocking: self.blocking,
+            contact: self.contact.clone(),
             followed: self.followed.clone(),
             transfers: self.transfers.clone(),
             failure_logged_at: None,
@@ -77,6 +79,7 @@ pub struct Link {
     book: Book,
     transport: Arc<dyn Transport>,
     blocking: Blocking,
+    contact: Contact,
     followed: Followed,
     transfers: Transfers,
     failure_logged_at: Option<Instant>,
@@ -109,8 +112,23 @@ impl Link {
             }
             not_sent(error)
         })?;
+        self.contact.answered(self.first.node.0);
         let answer = decode(&answer).inspect_err(|error| self.log_failure(error));
         answer.map_err(not_understood)
+    }
+
+    /// See [`Contact`].
+    async fn require_quorum(&mut self, option: &RPCOption) -> Result<(), RpcError> {
+        if !self.contact.has_quorum() {
+            self.call(Call::Identify, Vec::new(), option, |_| Ok(())).await?;
+        }
+        if self.contact.has_quorum() {
+            Ok(())
+        } else {
+            Err(not_sent(TransportError::Unreachable(
+                "no quorum answers this leader".into(),
+            )))
+        }
     }
 
     async fn ask_for_vote(
@@ -167,9 +185,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
         if let Some(at) = self.next_heartbeat {
             sleep_until(at).await;
-            // The wait counts toward the library's time limit, which is one heartbeat interval.
+            // The library warns of a heartbeat that takes longer than its time limit, one heartbeat interval.
             self.next_heartbeat = Some(Instant::now() + option.hard_ttl() / 3);
         }
+        self.require_quorum(&option).await?;
         let encoded = rpc::encode_append(&request);
         // The library's time limit is that of a heartbeat. A large entry gets more time: if it failed again and again,
         // the log could not go on.
@@ -232,8 +251,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         vote: Vote,
         offered: OfferedSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.require_quorum(&option).await?;
         let opening = rpc::encode_opening(&vote, offered.snapshot.manifest());
         self.followed.follow(vote.leader_id);
         let pieces = pieces(&offered.snapshot, self.blocking);
@@ -283,6 +303,7 @@ mod tests {
             transport: Arc::new(NoNetwork),
             blocking: Blocking::default(),
             book: Book::default(),
+            contact: Contact::new(1, Duration::from_secs(3)),
             followed: Followed::start(),
             transfers: Transfers::default(),
         };

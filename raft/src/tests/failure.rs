@@ -1,16 +1,20 @@
 //! A member whose state differs from that of the others stops, and says why.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::config::StorageClass;
 use millrace_api::id::*;
+use millrace_metadata::command::{Command, Response};
 use millrace_metadata::record::{ChannelRow, Owner, Slot};
+use millrace_metadata::refused::Refused;
 use millrace_metadata::state::memory::MemoryState;
 use millrace_metadata::state::table::Channels;
 use millrace_metadata::state::txn::Txn;
 
 use crate::error::MetaError;
 use crate::group::{Blocking, Meta, MetaOptions};
+use crate::knowledge::Knowledge;
 use crate::store::dir::MetaDir;
 use crate::store::state::StateDb;
 use crate::testing::harness::*;
@@ -72,6 +76,40 @@ async fn a_corrupt_state_stops_the_member() {
             meta.wait_applied(u64::MAX).await,
             Err(MetaError::Closed(_))
         ));
+        meta.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_in_a_command_stops_the_member() {
+    #[derive(Debug)]
+    struct Panics;
+
+    impl Knowledge for Panics {
+        fn request(&self, _: &str, bytes: &[u8]) -> Vec<u8> {
+            bytes.to_vec()
+        }
+
+        fn row(&self, _: &str, _: &[u8], row: Vec<u8>) -> Option<Vec<u8>> {
+            Some(row)
+        }
+
+        fn applied(&self, _: u64, _: &Command, _: &Result<Response, Refused>) {
+            panic!("as intended");
+        }
+    }
+
+    for blocking in [Blocking::Pool, Blocking::Inline] {
+        let temp = tempfile::tempdir().unwrap();
+        let options = MetaOptions {
+            blocking,
+            knowledge: Some(Arc::new(Panics)),
+            ..MetaOptions::new(temp.path(), NodeId(1))
+        };
+        let meta = Meta::open(options).await.unwrap();
+        meta.propose(activate_channel(5)).await.unwrap_err();
+        let why = tokio::time::timeout(Duration::from_secs(60), meta.failed()).await;
+        assert!(why.expect("it says so").contains("panicked"));
         meta.shutdown().await;
     }
 }

@@ -32,6 +32,8 @@ struct Members {
     behind: Option<u64>,
     /// Longer requests are lost.
     request_len_max: Option<usize>,
+    /// Requests arrive, and their answers do not.
+    loses_answers: bool,
     snapshots: u64,
     /// Snapshots wait on their way while somebody holds it.
     snapshot_gate: Arc<tokio::sync::Mutex<()>>,
@@ -85,6 +87,7 @@ impl Transport for Wire {
         }
         let to = self.to(peer)?;
         match tokio::time::timeout(timeout, to.serve(call, &request)).await {
+            Ok(_) if self.0.lock().loses_answers => Err(TransportError::Failed("lost".into())),
             Ok(answer) => answer.map_err(failed),
             Err(_) => Err(TransportError::Failed("time-out".into())),
         }
@@ -229,15 +232,11 @@ async fn three_members_agree_through_a_snapshot_and_a_lost_leader() {
     assert_ne!(first.metrics().role, Role::Learner);
 }
 
-/// The first entry of the deposed leader's term is at an index that an idle group never reaches.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_read_ends_although_the_entries_of_the_leader_that_confirmed_it_are_replaced() {
-    let dir = tempfile::tempdir().unwrap();
-    let (wire, from_first) = (Wire::default(), Wire::default());
-    let start_first = || start(&wire, options(&from_first, dir.path(), 1, Fresh::GroupOfOne));
-    let mut first = start_first().await;
-    let second = member(&wire, dir.path(), 2, Fresh::Join).await;
-    let third = member(&wire, dir.path(), 3, Fresh::Join).await;
+/// Three voters that have applied the same entries. The first leads, and sends over a wire of its own.
+async fn three_voters(dir: &Path, wire: &Wire, from_first: &Wire) -> [Meta; 3] {
+    let first = start(wire, options(from_first, dir, 1, Fresh::GroupOfOne)).await;
+    let second = member(wire, dir, 2, Fresh::Join).await;
+    let third = member(wire, dir, 3, Fresh::Join).await;
     for (node, meta) in [(2, &second), (3, &third)] {
         from_first.0.lock().reachable.insert(node, meta.clone());
         let address = format!("member-{node}");
@@ -247,6 +246,41 @@ async fn a_read_ends_although_the_entries_of_the_leader_that_confirmed_it_are_re
     let agreed = first.linearize().await.unwrap();
     third.wait_applied(agreed).await.unwrap();
     second.wait_applied(agreed).await.unwrap();
+    [first, second, third]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_gets_no_answers_lets_the_others_elect_one() {
+    let (dir, wire, from_first) = (tempfile::tempdir().unwrap(), Wire::default(), Wire::default());
+    let [_first, second, third] = three_voters(dir.path(), &wire, &from_first).await;
+    from_first.0.lock().loses_answers = true;
+    drop(wire.cut(1));
+    eventually("another leads", async || leads(&second) || leads(&third)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_voter_elects_its_last_leader_without_waiting_for_that_ones_lease() {
+    let (dir, wire, from_first) = (tempfile::tempdir().unwrap(), Wire::default(), Wire::default());
+    let members = three_voters(dir.path(), &wire, &from_first).await;
+    from_first.0.lock().reachable.clear();
+    for member in members.into_iter().rev() {
+        stop(&wire, member).await;
+    }
+    let mut patient = options(&wire, dir.path(), 2, Fresh::Join);
+    patient.timing.election_timeout_max = Duration::from_secs(3600);
+    patient.timing.election_timeout_min = Duration::from_secs(1800);
+    let _second = start(&wire, patient).await;
+    let first = member(&wire, dir.path(), 1, Fresh::GroupOfOne).await;
+    eventually("it leads again", async || leads(&first)).await;
+}
+
+/// The first entry of the deposed leader's term is at an index that an idle group never reaches.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_ends_although_the_entries_of_the_leader_that_confirmed_it_are_replaced() {
+    let (dir, wire, from_first) = (tempfile::tempdir().unwrap(), Wire::default(), Wire::default());
+    let start_first = || start(&wire, options(&from_first, dir.path(), 1, Fresh::GroupOfOne));
+    let [mut first, _second, third] = three_voters(dir.path(), &wire, &from_first).await;
+    let agreed = first.applied_index();
     drop(from_first.cut(3));
     stop(&wire, third).await;
 

@@ -31,8 +31,9 @@ const SAID_AT_EVERY_STOP: [&str; 3] = [
 
 /// Modules of openraft that warn at every failed request to a peer. Our transport logs an outage once, so these warnings
 /// are shown only with the level `debug`.
-const WARN_AT_EVERY_ATTEMPT: [&str; 4] = [
-    "openraft::core::heartbeat::worker",
+const WARN_AT_EVERY_ATTEMPT: [&str; 5] = [
+    "openraft::core::heartbeat::failure_log",
+    "openraft::core::heartbeat::heartbeat_send",
     "openraft::core::raft_core",
     "openraft::engine::handler::replication_handler",
     "openraft::replication",

@@ -1,0 +1,80 @@
+//! Whether a leader is in contact with a quorum. Without one it sends no entries and no heartbeats, because each would
+//! keep its receiver from voting for a leader that has a quorum.
+//!
+//! It sends [`Call::Identify`](super::Call::Identify) instead, and resumes as soon as a quorum answers that. openraft's
+//! `quorum_loss_probe_interval` has the same purpose, but stays silent for two election timeouts even if the quorum is back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Clones share it.
+#[derive(Clone)]
+pub struct Contact {
+    own: u64,
+    /// How long an answer counts.
+    timeout: Duration,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Two sets during a change of the voters.
+    voters: Vec<BTreeSet<u64>>,
+    answered_at: BTreeMap<u64, Instant>,
+}
+
+impl Contact {
+    pub fn new(own: u64, timeout: Duration) -> Self {
+        let state = Arc::default();
+        Self { own, timeout, state }
+    }
+
+    pub fn set_voters(&self, voters: Vec<BTreeSet<u64>>) {
+        let mut state = self.state.lock();
+        state.voters = voters;
+        state.answered_at.retain(|_, at| at.elapsed() < self.timeout);
+    }
+
+    pub fn answered(&self, node: u64) {
+        self.state.lock().answered_at.insert(node, Instant::now());
+    }
+
+    pub fn has_quorum(&self) -> bool {
+        let state = self.state.lock();
+        let is_heard = |node: &&u64| {
+            **node == self.own
+                || state
+                    .answered_at
+                    .get(node)
+                    .is_some_and(|at| at.elapsed() < self.timeout)
+        };
+        let has_majority = |voters: &BTreeSet<u64>| 2 * voters.iter().filter(is_heard).count() > voters.len();
+        state.voters.iter().all(has_majority)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quorum_is_a_majority_of_each_set_of_voters_that_has_answered_lately() {
+        let contact = Contact::new(1, Duration::from_secs(3));
+        contact.set_voters(vec![[1, 2, 3].into(), [1, 3, 4, 5].into()]);
+        for (node, seconds_later, expected) in [
+            (9, 0, false),
+            (2, 0, false),
+            (4, 2, false),
+            (5, 0, true),
+            (5, 1, false),
+        ] {
+            contact.answered(node);
+            tokio::time::advance(Duration::from_secs(seconds_later)).await;
+            assert_eq!(contact.has_quorum(), expected, "after node {node}");
+        }
+    }
+}
