@@ -215,12 +215,10 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
             lease: Some(self.options.lease),
             count: self.options.count,
         };
-        self.queue.claim(options).await.or_else(|error| {
-            let is_about_one_stream = STREAM_ERRORS.iter().any(|it| error.code() == Some(it.as_str()));
-            if is_about_one_stream || error.retryable() {
+        self.queue.claim(options).await.inspect_err(|error| {
+            if is_temporary(error) {
                 tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
             }
-            if is_about_one_stream { Ok(None) } else { Err(error) }
         })
     }
 
@@ -237,6 +235,14 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
     }
 
     fn pause(backoff: &mut Backoff, error: &Error) -> Option<Duration> {
-        error.retryable().then(|| backoff.next(error))
+        is_temporary(error).then(|| backoff.next(error))
     }
+
+    fn describe(error: Error) -> String {
+        error.to_string()
+    }
+}
+
+fn is_temporary(error: &Error) -> bool {
+    error.retryable() || STREAM_ERRORS.iter().any(|it| error.code() == Some(it.as_str()))
 }

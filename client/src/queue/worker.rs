@@ -2,7 +2,6 @@
 //!
 //! [`Queue::work`](crate::Queue::work) and `millrace work` share it. It is not part of this crate's API.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -27,7 +26,7 @@ pub enum LeaseRequest<'a> {
 pub trait Worker {
     type Job;
     type Lease: ?Sized;
-    type Error: Display;
+    type Error;
     type Backoff;
 
     fn lease_duration(&self) -> Duration;
@@ -35,7 +34,7 @@ pub trait Worker {
     /// Resolves once the worker is to stop.
     async fn stopped(&self);
 
-    /// `None` if no job comes in time, or after one of the [`STREAM_ERRORS`].
+    /// `None` if no job comes in time.
     async fn claim(&self) -> Result<Option<Self::Job>, Self::Error>;
 
     /// Fails with a temporary error if an attempt takes longer than `limit`.
@@ -50,6 +49,8 @@ pub trait Worker {
 
     /// The time until the next attempt. `None` if none can succeed.
     fn pause(backoff: &mut Self::Backoff, error: &Self::Error) -> Option<Duration>;
+
+    fn describe(error: Self::Error) -> String;
 }
 
 /// `None` once the worker stops. A job that is already on its way is still returned.
@@ -132,8 +133,9 @@ impl<'a, W: Worker> HeldLease<'a, W> {
                 let result = self.worker.send(self.lease, request, self.limit.current).await;
                 self.limit.learn(sent.elapsed());
                 let Err(error) = result else { return Some(sent) };
-                why = error.to_string();
-                sleep(W::pause(&mut backoff, &error)?).await;
+                let pause = W::pause(&mut backoff, &error);
+                why = W::describe(error);
+                sleep(pause?).await;
             }
         };
         let sent = tokio::select! {

@@ -34,7 +34,7 @@ pub type RoundResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// When a task ends, in the order of a node's stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Before the last audit events are flushed. All tasks with rounds end here.
+    /// All tasks with rounds end here, so that they add nothing while the last audit events are flushed.
     Maintenance,
     /// When the node stops accepting clients.
     Drain,

@@ -18,7 +18,7 @@ pub(crate) struct RequestClass {
     pub operation: Option<Operation>,
     pub scope: Scope,
     pub kind: Kind,
-    /// That of a successful response. `None` for a plain body.
+    /// The framing of a successful response. `None` for a plain body.
     pub framing: Option<Framing>,
 }
 
@@ -64,7 +64,7 @@ impl Kind {
         matches!(self, Self::Read | Self::Follow | Self::Claim)
     }
 
-    /// Whether it may wait for long, and so must notice that its client has left.
+    /// Whether it is open-ended, and so must notice that its client has left.
     pub fn waits(self) -> bool {
         matches!(self, Self::Follow | Self::Claim)
     }

@@ -138,6 +138,9 @@ impl Auditing {
     async fn run(mut self, mut pause: Duration) {
         loop {
             sleep(pause).await;
+            if let Some(Err(error)) = self.writers.try_join_next() {
+                panic!("the audit log's writer failed: {error}");
+            }
             pause = self.step().await.max(self.follow_retention().await);
         }
     }

@@ -64,6 +64,8 @@ impl Gateway {
         };
         let basin = match class.scope {
             Scope::ThisCluster => return None,
+            // A call of an unknown gRPC service.
+            _ if class.framing == Some(Framing::Grpc) => return None,
             Scope::Durable if link.is_some() && of_link().is_none() => None,
             Scope::Durable => durable::basin_of(&self.app, parts, of_link().as_deref()).ok(),
             _ if link.is_some() => of_link(),

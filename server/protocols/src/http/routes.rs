@@ -47,7 +47,7 @@ enum Style {
     Appends,
     /// Its headers choose among S2S, server-sent events and one reply.
     Reads,
-    /// Its query does that.
+    /// Its query chooses among a catch-up read, a long poll and server-sent events.
     DurableReads,
 }
 
@@ -204,7 +204,7 @@ pub(super) fn classify_at<B>(path: &str, request: &Request<B>) -> RequestClass {
     }
 }
 
-/// It follows from the start of the path, so that a route which only a later release knows is forwarded too.
+/// The scope follows from the start of the path, so that a route which only a later release knows is forwarded too.
 fn scope(method: &Method, path: &str) -> Scope {
     if durable::split_path(path).is_some() {
         return Scope::Durable;

@@ -56,7 +56,7 @@ impl Shortcut {
     }
 
     fn handler(&self, request: &mut Request, class: RequestClass) -> Option<BoxFuture<'static, Response>> {
-        if class.kind != Kind::Append
+        if (class.kind, class.framing) != (Kind::Append, None)
             || request.headers().contains_key(header::ORIGIN)
             || !self.gateway.passes(request, class)
         {

@@ -57,7 +57,7 @@ pub struct Access {
 /// What a stopping node ends, from first to last.
 #[derive(Clone, Copy)]
 pub enum Work {
-    /// Like a session, or at once if its forwarder cannot wait.
+    /// When draining begins, or at once if its forwarder cannot wait.
     LongPoll,
     /// When draining begins.
     Session,

@@ -336,6 +336,10 @@ impl worker::Worker for Worker {
     fn pause(backoff: &mut Backoff, error: &Error) -> Option<Duration> {
         backoff.pause(error, Resend::Idempotent, Duration::MAX)
     }
+
+    fn describe(error: Error) -> String {
+        Failure::from(error).to_string()
+    }
 }
 
 fn warn(job: &Claimed, text: &str) {
@@ -382,10 +386,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_extension_that_hangs_is_sent_again_within_the_lease() {
+    async fn a_request_about_a_lease_that_hangs_is_sent_again() {
         static HAS_HUNG: AtomicBool = AtomicBool::new(false);
         let server = service_fn(|request: hyper::Request<_>| async move {
-            if request.uri().path().ends_with("/extend") && !HAS_HUNG.swap(true, SeqCst) {
+            if request.uri().path().ends_with("/ack") && !HAS_HUNG.swap(true, SeqCst) {
                 // A clock that stayed paused would not wait for the sockets.
                 tokio::time::pause();
                 tokio::time::advance(LEASE_DEFAULT / 3).await;
@@ -416,7 +420,7 @@ mod tests {
             nonce: 1,
         };
         HeldLease::new(&worker, &lease)
-            .report(LeaseRequest::Extend)
+            .report(LeaseRequest::Ack { next: 1 })
             .await
             .unwrap();
         assert!(HAS_HUNG.load(SeqCst));

@@ -36,7 +36,6 @@ async fn append_to_zones(node: &Running) {
     node.append(&stream("s"), &[b"x"]).await.unwrap();
 }
 
-/// A node can spawn a task only with a name, so a new one shows here.
 #[tokio::test(start_paused = true)]
 async fn every_task_has_its_metrics() {
     let node = Zones::new().start(short_graces).await;

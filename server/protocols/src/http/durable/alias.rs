@@ -46,7 +46,7 @@ pub(in crate::http) fn is_possible<B>(request: &http::Request<B>) -> bool {
         && request.method() != Method::PATCH
 }
 
-/// Changes the path of a request that [may](is_possible) have one. One that another cluster forwards has been changed there.
+/// Changes the path of a request that [may be](is_possible) an alias. One that another cluster forwards has been changed there.
 pub(in crate::http) fn resolve(request: &mut Request, app: &App) {
     if request.headers().contains_key(CREDENTIAL) {
         return;
