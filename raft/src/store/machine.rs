@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -484,7 +485,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if batch.is_empty() {
                 return Ok(());
             }
-            let answers = self.0.apply_batch(&batch)?;
+            // openraft would notice a panic only with the next entry, and would take it for an orderly stop.
+            let answers = catch_unwind(AssertUnwindSafe(|| self.0.apply_batch(&batch)));
+            let answers = answers.map_err(|_| io::Error::other("a command panicked"))??;
             for (responder, answer) in responders.into_iter().zip(answers) {
                 if let Some(responder) = responder {
                     responder.send(answer);
