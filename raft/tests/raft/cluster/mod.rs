@@ -241,6 +241,7 @@ async fn three_voters(dir: &Path, wire: &Wire, from_first: &Wire) -> [Meta; 3] {
         from_first.0.lock().reachable.insert(node, meta.clone());
         let address = format!("member-{node}");
         first.add_learner(NodeId(node), &address).await.unwrap();
+        eventually("it answers", async || first.answers(NodeId(node))).await;
     }
     first.change_voters(voters([1, 2, 3])).await.unwrap();
     let agreed = first.linearize().await.unwrap();
