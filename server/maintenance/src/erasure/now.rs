@@ -513,6 +513,7 @@ mod tests {
                 holds: Default::default(),
                 flusher: Flusher::new(clock.clone(), meta.clone(), wals, stores.to, stores.cache),
                 tasks: TaskRunner::new(Env::system()),
+                needed_tasks: &[],
                 rewritten: Default::default(),
             },
             ttls: Ttls::new(meta.clone(), clock.clone()).0,

@@ -14,27 +14,7 @@ use millrace_server_channel::flusher::Flusher;
 use millrace_server_stores::holds::Holds;
 
 use super::Deadline;
-use super::ErasureTask;
-use crate::chunks::FlushedChunks;
-use crate::compaction::Compaction;
-use crate::deletion::Deletion;
-use crate::objects::DeadObjects;
-use crate::retention::Retention;
-use crate::runner::{BackgroundTask, TaskRunner};
-use crate::sweeps::Sweeps;
-use crate::trims::Trims;
-
-/// The background tasks on which erasure depends.
-const TASKS: [&str; 8] = [
-    FlushedChunks::NAME,
-    Compaction::NAME,
-    Deletion::NAME,
-    ErasureTask::NAME,
-    DeadObjects::NAME,
-    Retention::NAME,
-    Sweeps::NAME,
-    Trims::NAME,
-];
+use crate::runner::TaskRunner;
 
 #[derive(Clone)]
 pub struct ErasureStatus {
@@ -46,6 +26,8 @@ pub struct ErasureStatus {
     pub holds: Holds,
     pub flusher: Flusher,
     pub tasks: TaskRunner,
+    /// The names of the tasks on which erasure depends.
+    pub needed_tasks: &'static [&'static str],
     pub rewritten: Counter,
 }
 
@@ -159,6 +141,6 @@ impl ErasureStatus {
 
     pub(super) fn failures(&self) -> impl Iterator<Item = (&'static str, String)> {
         let failing = self.tasks.failing().into_iter();
-        failing.filter_map(|(_, task, error)| TASKS.contains(&task).then_some((task, error)))
+        failing.filter_map(|(_, task, error)| self.needed_tasks.contains(&task).then_some((task, error)))
     }
 }

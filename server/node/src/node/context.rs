@@ -142,6 +142,7 @@ impl<'a> Components<'a> {
                 holds: context.holds.clone(),
                 flusher,
                 tasks: context.tasks.runner().clone(),
+                needed_tasks: super::upkeep::ERASURE_TASKS,
                 rewritten: Default::default(),
             },
         })

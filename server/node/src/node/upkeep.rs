@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_server_backup::{Orders, Runner};
-use millrace_server_base::runner::Phase;
+use millrace_server_base::runner::{BackgroundTask, Phase};
 use millrace_server_base::usage::reports::{INTERVAL_MAX, Reports};
 use millrace_server_channel::gc::GarbageCollector;
 use millrace_server_maintenance::chunks::FlushedChunks;
@@ -36,6 +36,18 @@ use super::{Components, NodeContext};
 
 /// The store is not listed more often, whatever is asked for.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// The background tasks on which erasure depends.
+pub const ERASURE_TASKS: &[&str] = &[
+    FlushedChunks::NAME,
+    Compaction::NAME,
+    Deletion::NAME,
+    ErasureTask::NAME,
+    DeadObjects::NAME,
+    Retention::NAME,
+    Sweeps::NAME,
+    Trims::NAME,
+];
 
 /// What the node does about upgrades.
 pub fn finalizing(context: &NodeContext) -> Finalizing {
