@@ -53,7 +53,7 @@ impl Upgrade {
     /// Nodes serve only from [`VERSION_MIN`] on, and only beside the previous release or a later one.
     ///
     /// A majority of the voters is enough to raise the version, because a dead voter cannot be removed while no node
-    /// serves. A member that the version already shuts out can do no harm, and stops nobody.
+    /// serves. A member that the version already shuts out can do no harm, and is ignored.
     pub fn start_step(&self) -> StartStep {
         let too_old = self.members.iter().find_map(|asked| {
             let release = &asked.answer.as_ref().ok()?.release;

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use millrace_metadata::version::VERSION_PREVIOUS;
 use tokio::time::{Instant, sleep};
 
 use super::Session;
@@ -35,7 +36,15 @@ async fn confirmed(client: &Client, status: &mut ClusterStatus) -> Verdict {
     let mut leader = status.best().clone();
     let members = Vec::from_iter(status.members().filter(|node| !node.is_transient()));
     let answers = join_all(members.iter().map(|member| examine(client, &leader, member))).await;
-    let mut doubts = Vec::new();
+    let mut doubts = match client
+        .query(status.address(), pb::DescribeUpgradeRequest {})
+        .await
+    {
+        Ok(upgrade) => unsupported_releases(&upgrade),
+        Err(error) => vec![format!(
+            "the leader did not list the releases of its members: {error}"
+        )],
+    };
     for (member, (answer, doubt)) in members.iter().zip(answers) {
         doubts.extend(doubt.map(|doubt| format!("node {} {doubt}", member.node)));
         let is_it = |node: &pb::Node| node.node == member.node;
@@ -67,11 +76,21 @@ async fn examine(
         Ok(answer) => answer,
         Err(why) => return (None, Some(why)),
     };
-    let is_too_old = answer.configured_security.is_none();
-    let too_old =
-        || "runs a release that this command does not support; use that release's command".to_owned();
-    let found = is_too_old.then(too_old).or_else(|| doubt(leader, &answer));
+    let found = doubt(leader, &answer);
     (Some(answer), found)
+}
+
+/// The members beside which no node of this release would start again.
+fn unsupported_releases(upgrade: &pb::DescribeUpgradeResponse) -> Vec<String> {
+    let is_too_old = |runs: &&pb::Runs| runs.version_max.is_some_and(|max| max < VERSION_PREVIOUS.0);
+    let describe = |runs: &pb::Runs| {
+        format!(
+            "node {} runs a release that cannot share a cluster with this one; restart it with this release, or \
+             check the cluster with that release's command",
+            runs.node
+        )
+    };
+    upgrade.members.iter().filter(is_too_old).map(describe).collect()
 }
 
 /// What the member itself says, once it has caught up or has had the time to. An error continues "node N".

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use millrace_jepsen::live::admin::healthy;
 use millrace_jepsen::live::cluster::{Cluster, Plan};
 use millrace_jepsen::live::network::Network;
 use millrace_jepsen::live::process::TIMEOUT;
@@ -186,6 +187,10 @@ async fn a_node_exits_beside_an_old_release_which_then_starts_again_on_its_direc
         cluster.start_as(0, Release::Earlier).unwrap();
         cluster.serves(0, TIMEOUT).await.unwrap();
         assert_eq!(version(&cluster).await.unwrap(), u64::from(release.version));
+        let names_the_old_nodes = async {
+            while !(healthy(&cluster).await.unwrap_err().to_string()).contains("node 3 runs a release") {}
+        };
+        tokio::time::timeout(TIMEOUT, names_the_old_nodes).await.unwrap();
         cluster.kill_all().await;
     }
 }
