@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use millrace_api::id::ZoneGen;
 use millrace_metadata::command::{InitCell, RegisterZone};
 use millrace_metadata::query::ZoneRecord;
@@ -138,8 +139,19 @@ pub async fn open(
     if !is_known && has_metadata(url, store.as_ref()).await? {
         return Err(StoreError::HoldsMetadata { url: name });
     }
-    check(url, store.as_ref(), env).await?;
-    let zone = mark(url, store, meta, env).await?;
+    probe(url, store.as_ref(), env).await?;
+    let (whole, marked) = (
+        require_whole(url, store.as_ref()),
+        mark(url, store.clone(), meta, env),
+    );
+    // A new store gets its marker only after all checks. That of a known one is only read.
+    let zone = if is_known {
+        let (whole, marked) = join(whole, marked).await;
+        whole.and(marked)?
+    } else {
+        whole.await?;
+        marked.await?
+    };
     if in_cluster {
         zone.store
             .at_startup(&name)
@@ -165,7 +177,8 @@ pub async fn open_with_metadata(url: &str, env: &Env) -> Result<Arc<dyn ZoneStor
         .await
         .map_err(|error| not_whole(url, error.into()))?;
     refuse_used_without_metadata(url, store.as_ref()).await?;
-    check(url, store.as_ref(), env).await?;
+    probe(url, store.as_ref(), env).await?;
+    require_whole(url, store.as_ref()).await?;
     Ok(store)
 }
 
@@ -189,13 +202,15 @@ async fn has_metadata(url: &str, store: &dyn ZoneStore) -> Result<bool, StoreErr
         .map_err(|error| unusable(url, &error))
 }
 
-async fn check(url: &str, store: &dyn ZoneStore, env: &Env) -> Result<(), StoreError> {
-    let name = redacted(url);
-    preflight(store.at_startup(&name), env.random_u128())
+async fn probe(url: &str, store: &dyn ZoneStore, env: &Env) -> Result<(), StoreError> {
+    preflight(store.at_startup(&redacted(url)), env.random_u128())
         .await
-        .map_err(|error| unusable(url, &error))?;
+        .map_err(|error| unusable(url, &error))
+}
+
+async fn require_whole(url: &str, store: &dyn ZoneStore) -> Result<(), StoreError> {
     store
-        .at_startup(&name)
+        .at_startup(&redacted(url))
         .run(check_whole)
         .await
         .map_err(|error| not_whole(url, error.into()))

@@ -78,7 +78,7 @@ impl Policy<'_> {
             }
             Self::Startup { name } if is_temporary => {
                 let pause = backoff(250, 10_000);
-                tracing::warn!(store = name, %error, again_in = ?pause, "waiting for the store; no requests are served until it is available");
+                tracing::warn!(store = name, %error, again_in = ?pause, "waiting for the store; the start goes on when it is available");
                 Some(pause)
             }
             Self::Metadata { is_running }

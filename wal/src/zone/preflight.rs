@@ -77,36 +77,40 @@ async fn probe(store: StoreHandle<'_>, key: &str) -> Result<(), PreflightError> 
     )?;
     // The answer may have been lost on the way of an earlier try, so that `Exists` may be our own.
     store.create(key, &first).await?;
-    let stands = store.get(key, ReadRange::Full).await?;
+    if store.create(key, &second).await? == CreateOutcome::Created {
+        let was_stored = store.get(key, ReadRange::Full).await?.is_some();
+        check(was_stored, "an object was missing after it was created")?;
+        return Err(PreflightError::IgnoresCondition);
+    }
+    let (whole, range, suffix, long_suffix, listed) = futures::join!(
+        store.get(key, ReadRange::Full),
+        store.get(key, ReadRange::Range(6..9)),
+        store.get(key, ReadRange::Suffix(4)),
+        store.get(key, ReadRange::Suffix(1 << 20)),
+        // Probes of other processes may be there too.
+        store.list("probe/", Some(&key[..key.len() - 1]), 100),
+    );
+    let whole = whole?;
+    if whole == Some(second.to_bytes()) {
+        return Err(PreflightError::IgnoresCondition);
+    }
     check(
-        stands.as_ref() == Some(&first.to_bytes()),
+        whole == Some(first.to_bytes()),
         "an object read back with different contents",
     )?;
-
-    if store.create(key, &second).await? == CreateOutcome::Created {
-        return Err(PreflightError::IgnoresCondition);
-    }
-    let stands = store.get(key, ReadRange::Full).await?;
-    if stands != Some(first.to_bytes()) {
-        return Err(PreflightError::IgnoresCondition);
-    }
-    let range = store.get(key, ReadRange::Range(6..9)).await?;
     check(
-        range.as_deref() == Some(b"012"),
+        range?.as_deref() == Some(b"012"),
         "a range read returned the wrong bytes",
     )?;
-    let suffix = store.get(key, ReadRange::Suffix(4)).await?;
     check(
-        suffix.as_deref() == Some(b"6789"),
+        suffix?.as_deref() == Some(b"6789"),
         "a suffix read did not return the last bytes",
     )?;
-    let suffix = store.get(key, ReadRange::Suffix(1 << 20)).await?;
     check(
-        suffix == Some(first.to_bytes()),
+        long_suffix? == whole,
         "a suffix read longer than the object did not return the whole object",
     )?;
-    // Probes of other processes may be there too.
-    let listed = store.list("probe/", Some(&key[..key.len() - 1]), 100).await?;
+    let listed = listed?;
     check(
         listed.iter().any(|listed| listed == key),
         "an existing object is missing from a listing",
