@@ -86,7 +86,7 @@ ln -s "$sdks/node_modules" "$work/node_modules"
 if [ "${2:-}" = durable ]; then
   "$root/dev/scripts/deps.sh" netns nginx haproxy openssl
   (cd "$tests/.." && cp -r --parents clients browser/support "$work")
-  cp "$root/docs/operate/deploy.md" "$work"
+  cp "$root/deploy/nginx/millrace.conf" "$root/deploy/haproxy/haproxy.cfg" "$work"
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=nginx -addext subjectAltName=IP:127.0.0.1 \
     -addext basicConstraints=critical,CA:FALSE -keyout "$work/millrace.key" -out "$work/millrace.pem"
   cd "$work/clients/durable"

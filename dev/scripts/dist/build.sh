@@ -53,7 +53,7 @@ prefix() {
   "${emulator[@]}" "$program" completions fish > "$1/share/fish/vendor_completions.d/millrace.fish"
   "${emulator[@]}" "$program" completions --man "$1/share/man/man1"
   licenses "$1/share/doc/millrace"
-  install -D -m 644 -t "$1/share/doc/millrace/examples" deploy/systemd/*
+  install -D -m 644 -t "$1/share/doc/millrace/examples" deploy/systemd/* deploy/nginx/* deploy/haproxy/*
   install -m 755 -t "$1/share/doc/millrace/examples" deploy/cluster-certificates.sh
   install -D -m 644 -t "$1/share/millrace/prometheus" deploy/prometheus/millrace.rules.yaml
   install -D -m 644 -t "$1/share/millrace/grafana" deploy/grafana/millrace.json

@@ -1,4 +1,4 @@
-// A private nginx in front of nodes. dev/scripts/clients.sh provides its certificate and the manual's page.
+// A private nginx in front of nodes. dev/scripts/clients.sh provides its certificate and the files in deploy/.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -23,8 +23,19 @@ const SERVERS = {
   default: bare(""),
   caching: bare("proxy_cache pages;"),
   compressing: bare("gzip_types text/plain text/event-stream application/json application/octet-stream;"),
-  documented: /```nginx\n(.*?)```/s.exec(readFileSync(join(WORK, "deploy.md"), "utf8"))[1],
+  documented: readFileSync(join(WORK, "millrace.conf"), "utf8"),
 };
+
+/**
+ * A shipped configuration with these nodes in place of a.example, b.example and c.example.
+ * @param {string} text
+ * @param {string[]} nodes Their origins.
+ */
+export const withNodes = (text, nodes) =>
+  text.replace(/^(.*)([abc])\.example:8080(.*\n)/gm, (_, before, letter, after) => {
+    const node = nodes["abc".indexOf(letter)];
+    return node ? before + new URL(node).host + after : "";
+  });
 
 /**
  * Starts nginx for one file or suite. `origin` serves HTTP/1.1, and `secureOrigin` also HTTP/2.
@@ -36,11 +47,10 @@ export async function startNginx(nodes, configuration, parameters = "") {
   const servers = Array.isArray(nodes) && nodes.map((node) => `server ${new URL(node).host} ${parameters};`).join(" ");
   const upstream = servers ? "http://nodes" : nodes;
   const [directory, plain, secure] = [mkdtempSync(join(WORK, "nginx.")), await freeAddress(), await freeAddress()];
-  const server = SERVERS[configuration]
+  const server = withNodes(SERVERS[configuration], [nodes].flat())
     .replace("listen 443", `listen ${plain}; listen ${secure}`)
     .replace("/var/lib/nginx", directory)
-    .replace("http://127.0.0.1:8080", upstream)
-    .replaceAll("127.0.0.1:8080", new URL(upstream).host);
+    .replace("http://127.0.0.1:8080", upstream);
   const temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((use) => `${use}_temp_path ${use};`);
   // One process, so that a signal pauses all of it. The first line of `http` is from Debian's nginx.conf.
   writeFileSync(

@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import { DurableStream, stream } from "@durable-streams/client";
 import { describe, expect, onTestFinished, test } from "vitest";
+import { startDocumentedHaproxy } from "./haproxy.js";
 import { startNginx } from "./nginx.js";
 import { eventually, FULL, MIB, run, startCell } from "./support.js";
 
@@ -107,9 +108,12 @@ describe.for([
 });
 
 if (FULL) {
-  describe("the tests of S2's SDKs pass with the documented configuration", async () => {
+  describe.for([
+    ["nginx", (origin) => startNginx(origin, "documented")],
+    ["HAProxy", (origin) => startDocumentedHaproxy([origin])],
+  ])("the tests of S2's SDKs pass behind %s as documented", async ([, startProxy]) => {
     const { cell, origin } = await startCell("node", ["--housekeeping-interval=1s"], true);
-    const { secureOrigin } = await startNginx(origin, "documented");
+    const { secureOrigin } = await startProxy(origin);
     const env = { ...process.env, MILLRACE_URL: secureOrigin, MILLRACE_TOKEN: cell.rootToken };
     test.for([
       ["Python", process.env.PYTHON, ["-m", "unittest", "test_sdk"]],
