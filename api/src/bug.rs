@@ -107,6 +107,14 @@ bugs! {
     UnreachableKeeps => "unreachable-keeps",
     /// So does a node whose metadata replica stands still.
     StalledKeeps => "stalled-keeps",
+    /// A leader that is still starting hands the leadership over.
+    StartingLeads => "starting-leads",
+    /// A node gets no channels before a voter has reached its forward port.
+    UnprobedOwns => "unprobed-owns",
+    /// A node in a crash loop gets no channels while others can have them.
+    CrashLoopOwns => "crash-loop-owns",
+    /// A wrong address does not stay in the membership after the node's setting is corrected.
+    WrongAddressKept => "wrong-address-kept",
     /// An owner answers nothing more for a stream that has moved.
     AnsweredAfterMove => "answered-after-move",
     /// A takeover replays speculative frames only if their streamlet was opened.

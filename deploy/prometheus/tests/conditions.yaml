@@ -154,6 +154,28 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'up{job="millrace"}', values: 1 1}
+      - {series: 'millrace_condition{job="millrace",name="forward_blocked"}', values: 0 1}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 0m, exp_samples: []}
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MillraceForwardBlocked",severity="warning"}', value: 1}]
+
+  # The node is down at most scrapes.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="millrace"}', values: 1 1 0 0 1x8}
+      - {series: 'millrace_condition{job="millrace",name="crash_loop"}', values: 0 1 stale _ 0x8}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 0m, exp_samples: []}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="MillraceCrashLoop",severity="critical"}', value: 1}]
+      - {expr: ALERTS, eval_time: 8m, exp_samples: []}
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="millrace"}', values: 1 1}
       - {series: 'millrace_condition{job="millrace",name="erasure_overdue"}', values: 0 1}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 0m, exp_samples: []}

@@ -24,6 +24,7 @@ use crate::network::Wires;
 use crate::progress::{self, Progress};
 use crate::tenants::{self, Tenants};
 use crate::trace;
+use crate::unwell::{self, Unwell};
 
 /// All streams of a run are in it.
 pub const BASIN: &str = "sim-basin";
@@ -90,6 +91,8 @@ pub struct Clients {
     pub watchers: Option<Rc<Watchers>>,
     /// Others that judge progress.
     pub progress: Option<Progress>,
+    /// Others that judge a cluster with an unwell node.
+    pub unwell: Option<Unwell>,
     /// What is left over in the stores, if that is to go.
     pub left: Option<objects::Left>,
     pub seen: Rc<RefCell<Seen>>,
@@ -159,8 +162,12 @@ impl Clients {
             Some(working.await)
         };
         let pressed = self.basins(progress::BASIN)?;
-        // A series has at most one of the two.
+        let beside_unwell = self.basins(unwell::BASIN)?;
+        // A series has at most one of the three.
         let of_series = async {
+            if let Some(unwell) = &self.unwell {
+                unwell.run(&beside_unwell, &stop.subscribe()).await;
+            }
             if let Some(progress) = &self.progress {
                 progress.run(&pressed, &stop.subscribe()).await;
             }

@@ -44,6 +44,7 @@ mod tenants;
 mod tight;
 mod trace;
 mod twice;
+mod unwell;
 mod watches;
 mod zones;
 

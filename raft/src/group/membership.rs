@@ -4,7 +4,8 @@
 //! Each change may be asked for again: what is done already stays as it is, and what a lost leader left half done is
 //! finished.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
@@ -15,7 +16,7 @@ use millrace_metadata::refused::Refused;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant as _, Membership};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Meta;
 use super::router::{Leader, Router};
@@ -87,13 +88,12 @@ impl Meta {
         self.change(Change::TransferLeader(to)).await
     }
 
-    /// Has another voter lead before this member stops: of those that answer, the one that lacks the fewest entries.
-    /// Does nothing on a member that does not lead, or if no other voter answers.
+    /// Has the [successor](Meta::successor) lead. Does nothing on a member that does not lead, or if no other voter answers.
     pub async fn hand_over(&self) -> Result<(), MetaError> {
         if !matches!(self.router().map(Router::leader), Ok(Leader::Here)) {
             return Ok(());
         }
-        match self.successor(|_| false) {
+        match self.successor() {
             Some(next) => self.transfer_leader(next).await,
             None => Ok(()),
         }
@@ -169,7 +169,7 @@ impl Meta {
                     node,
                     address,
                     directory,
-                } => self.set_here(*node, address, *directory).await,
+                } => self.set_here(*node, address, *directory, deadline).await,
             }
         };
         match tokio::time::timeout_at(deadline, made).await {
@@ -321,7 +321,7 @@ impl Meta {
         }
         self.majority_answers_now(node, &left).await?;
         if node == own {
-            let Some(next) = self.successor(|_| false) else {
+            let Some(next) = self.successor() else {
                 return Err(Undone::retry("no other voter is responding"));
             };
             self.transfer_here(next, deadline).await?;
@@ -375,8 +375,7 @@ impl Meta {
             .await
             .map_err(Undone::closed)?;
         let mut seen = self.leadership();
-        let timeout = self.shared.timing.election_timeout_max * 2;
-        let deadline = deadline.min(Instant::now() + timeout);
+        let deadline = deadline.min(Instant::now() + self.shared.timing.election_timeout_max * 2);
         let leads = seen.wait_for(|seen| seen.leader == Some(to));
         match tokio::time::timeout_at(deadline, leads).await {
             Ok(Ok(_)) => Ok(()),
@@ -392,6 +391,7 @@ impl Meta {
         node: NodeId,
         address: &str,
         directory: Option<DirectoryId>,
+        deadline: Instant,
     ) -> Result<(), Undone> {
         let Some(known) = self.member(node) else {
             return Err(invalid(format!("node {node} is not a member")));
@@ -408,24 +408,59 @@ impl Meta {
         if (known.address.as_str(), known.directory) == (address, directory) {
             return Ok(());
         }
+        if known.address != address && !planted(Bug::WrongAddressKept) {
+            self.check_address(node, address, deadline).await?;
+        }
         self.write(ChangeMembers::SetNodes([(node.0, member)].into()), true)
             .await
+    }
+
+    /// A new address takes effect before it is committed. With wrong ones for a majority, no correction could be.
+    async fn check_address(&self, node: NodeId, address: &str, deadline: Instant) -> Result<(), Undone> {
+        let peer = Peer {
+            node,
+            address: address.to_owned(),
+            directory: None,
+        };
+        let why = match self.identify(&peer).await {
+            Ok(found) if found.identity.node == node => return Ok(()),
+            Ok(found) => format!("node {} answers at {address}", found.identity.node),
+            Err(why) => why,
+        };
+        if node == self.node() {
+            // A node may be unable to reach its own address, so another leader decides.
+            if self.members().iter().all(|it| !it.voter || it.node == node) {
+                return Ok(());
+            }
+            if let Some(next) = self.successor() {
+                self.transfer_here(next, deadline).await?;
+            }
+        }
+        Err(Undone::retry(format_args!(
+            "the leader does not reach the new address; check cluster-advertise ({why})"
+        )))
     }
 
     fn member(&self, node: NodeId) -> Option<Member> {
         self.members().into_iter().find(|member| member.node == node)
     }
 
-    /// The voter that should lead after this member: of the others that answer, the one that lacks the fewest entries.
-    /// Nodes for which `last_choice` holds are taken only if there is no other. `None` if nobody answers, and on a
-    /// member that does not lead.
-    pub fn successor(&self, last_choice: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    /// Says how fit each voter is to lead. Higher is better, and one that is missing has 0.
+    pub fn rank_successors(&self, ranks: BTreeMap<NodeId, u8>) {
+        *self.shared.successor_ranks.lock() = ranks;
+    }
+
+    /// The voter that should lead after this member: of the others that answer, the one with the highest rank, and then
+    /// the one that lacks the fewest entries. `None` if nobody answers, and on a member that does not lead.
+    pub fn successor(&self) -> Option<NodeId> {
+        let ranks = self.shared.successor_ranks.lock().clone();
+        let rank = |node: &NodeId| Reverse(ranks.get(node).copied().unwrap_or(0));
         let own = self.shared.identity.node;
         let voters = self.members().into_iter().filter(|member| member.voter);
         let others = voters.map(|member| member.node).filter(|node| *node != own);
         others
             .filter(|node| self.answers(*node))
-            .min_by_key(|node| (last_choice(*node), self.lag(*node).unwrap_or(u64::MAX), *node))
+            .min_by_key(|node| (rank(node), self.lag(*node).unwrap_or(u64::MAX), *node))
     }
 
     /// Whether a member has answered this leader lately. `false` on a member that does not lead, and for the leader
@@ -455,52 +490,78 @@ impl Meta {
 
     /// Corrects the address and the directory id of this member in the membership. `true` once nothing is left to
     /// correct.
-    pub(super) async fn correct_self(&self, address: &str) -> bool {
+    ///
+    /// The own replica is no proof. While the leader has a wrong address, this member gets no entries, not even the one
+    /// with that address. `logged` is the outcome of the last attempt, which is not logged again.
+    pub(super) async fn correct_self(&self, address: &str, logged: &mut Option<Result<(), String>>) -> bool {
         let own = self.shared.identity;
         let Some(known) = self.member(own.node) else {
             return false;
         };
         let address = if address.is_empty() {
-            known.address.clone()
+            &known.address
         } else {
-            address.to_owned()
+            address
         };
         let directory = own.directory.or(known.directory);
-        if (known.address.as_str(), known.directory) == (address.as_str(), directory) {
-            return true;
+        let is_recorded = || {
+            self.member(own.node)
+                .is_some_and(|it| (it.address.as_str(), it.directory) == (address, directory))
+        };
+        let was_recorded = is_recorded();
+        if was_recorded {
+            let is_current = match self.router().map(Router::leader) {
+                Ok(Leader::At(_)) => matches!(timeout(IDENTIFY_TIMEOUT, self.linearize()).await, Ok(Ok(_))),
+                Ok(Leader::Nobody) => self.members().len() == 1,
+                Ok(Leader::Here | Leader::Stopped(_)) | Err(_) => true,
+            };
+            if is_current || planted(Bug::WrongAddressKept) {
+                return is_recorded();
+            }
         }
         let change = Change::SetSelf {
             node: own.node,
-            address,
+            address: address.to_owned(),
             directory,
         };
-        match self.set_self(change).await {
-            Ok(()) => {
+        let outcome = match self.set_self(change).await {
+            Err(MetaError::Closed(_)) => return true,
+            outcome => outcome.map_err(|error| error.to_string()),
+        };
+        // If it was recorded, most likely there is only no leader yet.
+        if !was_recorded && logged.replace(outcome.clone()).as_ref() != Some(&outcome) {
+            if let Err(error) = outcome {
+                tracing::warn!(
+                    error,
+                    "failed to update this node's address in the cluster membership; will retry"
+                );
+            } else {
                 tracing::info!(node = %own.node, "updated this node's address in the cluster membership");
-                true
-            }
-            Err(MetaError::Closed(_)) => true,
-            Err(error) => {
-                tracing::warn!(%error, "failed to update this node's address in the cluster membership");
-                false
             }
         }
+        false
     }
 
-    /// Without a known leader it asks every member: the leader may have an old address of this node, and then this node
-    /// does not hear who leads.
+    /// Asks every member, because a node whose address is wrong does not hear who leads.
     async fn set_self(&self, change: Change) -> Result<(), MetaError> {
-        let deadline = Instant::now() + IDENTIFY_TIMEOUT;
-        if !matches!(self.router()?.leader(), Leader::Nobody) {
-            return self.change(change).await;
+        let router = self.router()?;
+        match router.leader() {
+            Leader::Here => return self.change(change).await,
+            Leader::Stopped(why) => return Err(Undone::closed(why).into()),
+            Leader::At(_) | Leader::Nobody => {}
         }
-        for peer in self.router()?.others() {
-            match self.ask_change(&peer, &change, deadline).await {
+        let mut failed = MetaError::Retry("no leader was found".into());
+        for peer in router.others() {
+            match self
+                .ask_change(&peer, &change, Instant::now() + 2 * IDENTIFY_TIMEOUT)
+                .await
+            {
+                Ok(()) => return Ok(()),
                 Err(Undone::NotLeading(_)) => {}
-                other => return other.map_err(MetaError::from),
+                Err(undone) => failed = MetaError::Retry(MetaError::from(undone).to_string().into()),
             }
         }
-        Err(MetaError::Retry("no leader was found".into()))
+        Err(failed)
     }
 }
 

@@ -40,12 +40,13 @@ mod slot;
 mod standalone;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{ChannelId, Incarnation};
+use millrace_api::id::{ChannelId, Incarnation, NodeId};
 use millrace_metadata::codec::command::encoded_len;
 use millrace_metadata::command::{COMMAND_BYTES_MAX, Command, Proposal};
 use millrace_metadata::refused::Refused;
@@ -99,6 +100,8 @@ struct Shared {
     identity: Identity,
     /// Of this start.
     incarnation: Mutex<Option<Incarnation>>,
+    /// See [`Meta::rank_successors`].
+    successor_ranks: Mutex<BTreeMap<NodeId, u8>>,
     proposals: mpsc::Sender<Proposed>,
     timing: Timing,
     blocking: Blocking,
@@ -209,6 +212,7 @@ impl Meta {
             machine: started.machine,
             identity,
             incarnation: Mutex::default(),
+            successor_ranks: Mutex::default(),
             proposals,
             timing,
             blocking,
@@ -230,8 +234,9 @@ impl Meta {
     /// it asks.
     fn spawn_correction(&self, slot: MemberSlot, address: String) {
         self.spawn(async move {
+            let mut logged = None;
             while let Some(meta) = slot.member() {
-                if meta.correct_self(&address).await {
+                if meta.correct_self(&address, &mut logged).await {
                     return;
                 }
                 drop(meta);

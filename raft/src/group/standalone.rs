@@ -144,6 +144,7 @@ async fn open(options: StandaloneOptions) -> Result<Meta, MetaError> {
             directory: None,
         },
         incarnation: Mutex::default(),
+        successor_ranks: Default::default(),
         proposals,
         timing: options.timing,
         blocking: options.blocking,

@@ -13,15 +13,18 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 
+use super::CONNECTION_WINDOW_BYTES;
 use super::connect::{Connect, Io};
 use super::failures::LoggedFailures;
 use super::signer::Signer;
 use super::tls::{Tls, server_name};
-use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::group::GroupRuntime;
 
 /// A connection that takes longer would come too late.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Nodes that start together open their ports within this time. A failure to connect is not logged until then.
+const START_GRACE: Duration = Duration::from_secs(5);
 
 /// The shortest pause between two attempts to connect.
 const BACK_OFF_MIN: Duration = Duration::from_millis(20);
@@ -66,6 +69,9 @@ pub struct Shared {
     pub runtime: GroupRuntime,
     /// All channels to a peer fail together, and one line is enough.
     pub logged_failures: parking_lot::Mutex<LoggedFailures>,
+    pub created: Instant,
+    /// Bytes of a response that may arrive before they are read.
+    pub stream_window: u32,
 }
 
 /// A peer as a tonic client sees it. Clones share the connection. Every request gets headers that name its sender. Only
@@ -92,6 +98,7 @@ struct Link {
     /// The attempt under way. If its caller gives up, later callers wait for it until this time, and then begin another.
     attempt: Option<(Attempt, Instant)>,
     pause: Duration,
+    was_connected: bool,
 }
 
 impl std::fmt::Debug for Channel {
@@ -143,12 +150,16 @@ impl Inner {
                     tracing::info!(%peer, "reconnected to a peer");
                 }
                 link.failed = None;
+                link.was_connected = true;
                 link.pause = Duration::ZERO;
                 link.sender = Some(sender.clone());
                 Ok(sender)
             }
             Err(lost) => {
-                self.log_failure(&lost.to_string());
+                let may_be_starting = !link.was_connected && self.shared.created.elapsed() < START_GRACE;
+                if !may_be_starting || !matches!(lost, Lost::NotSent(_)) {
+                    self.log_failure(&lost.to_string());
+                }
                 link.failed = Some((lost.clone(), Instant::now() + link.pause));
                 Err(lost)
             }
@@ -201,7 +212,7 @@ impl Inner {
         }
         let handshake = http2::Builder::new(millrace_relay::Executor)
             .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(self.shared.stream_window)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX)
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)

@@ -43,7 +43,7 @@ pub use self::transport::GrpcTransport;
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Unread bytes of one call, in each direction.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+pub const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Much larger than what peers use, because h2 derives another limit from it: it closes a connection whose unread DATA
 /// frames, at up to 256 bytes each, exceed half of this window. The two links of a peer can each fill their stream window
 /// with frames of 16 bytes on average without reaching that.

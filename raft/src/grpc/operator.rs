@@ -27,6 +27,8 @@ impl OperatorTransport {
             tls,
             runtime,
             logged_failures: Default::default(),
+            created: tokio::time::Instant::now(),
+            stream_window: super::STREAM_WINDOW_BYTES,
         };
         Self {
             shared: Arc::new(shared),

@@ -36,6 +36,8 @@ pub const CONNECTIONS_MAX: usize = 1024;
 
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// A starting node passes the headers of its clients on.
+const HEADER_LIST_BYTES_MAX: u32 = 128 << 10;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,6 +80,7 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);

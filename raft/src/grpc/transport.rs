@@ -60,11 +60,24 @@ impl GrpcTransport {
     /// `slot` and `runtime` belong to the member: one names the sender, the other runs the connections. Plain without
     /// `tls`.
     pub fn new(connect: impl Connect, tls: Option<Tls>, slot: MemberSlot, runtime: GroupRuntime) -> Self {
+        Self::with_window(connect, tls, slot, runtime, super::STREAM_WINDOW_BYTES)
+    }
+
+    /// The same, and so many bytes of each response may arrive before they are read.
+    pub fn with_window(
+        connect: impl Connect,
+        tls: Option<Tls>,
+        slot: MemberSlot,
+        runtime: GroupRuntime,
+        stream_window: u32,
+    ) -> Self {
         let shared = Shared {
             connect: Box::new(connect),
             tls,
             runtime,
             logged_failures: Default::default(),
+            created: tokio::time::Instant::now(),
+            stream_window,
         };
         Self {
             shared: Arc::new(shared),

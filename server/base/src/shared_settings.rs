@@ -1,11 +1,11 @@
-//! Settings by which one node deletes on behalf of the whole cluster.
+//! Settings that must be the same on several nodes.
 //!
-//! Each voter declares its values in the metadata, where they count until it declares others or stops being a voter.
-//! Whoever deletes goes by the longest, and the condition `settings_differ` reports any disagreement. Other nodes have no
-//! say, so a stray frontend can neither delete data nor keep it for ever. Below cluster version 6 nothing can be
-//! declared, and each node goes by its own values.
+//! Each voter declares its values in the metadata, where they count until it declares others or stops being a voter. The
+//! condition `settings_differ` reports any disagreement. Where one node deletes on behalf of the whole cluster, it goes by
+//! the longest value. Other nodes have no say, so a stray frontend can neither delete data nor keep it for ever. Below
+//! cluster version 6 nothing can be declared, and each node goes by its own values.
 //!
-//! To add a setting, give it a line in the table, and call [`SharedSettings::keep`] where it deletes.
+//! To add a setting, give it a line in the table. If it deletes, call [`SharedSettings::keep`] there.
 
 use std::fmt;
 use std::sync::Arc;
@@ -47,7 +47,27 @@ settings! {
     DeletionGrace = "deletion-grace", Duration, Abstains;
     ReaderGrace = "reader-grace", Duration, Abstains;
     TrimGrace = "trim-grace", Duration, Abstains;
+    /// The rest is only compared, too. A node of d33562c does not declare it.
+    Backup = "backup", Digest, Abstains;
+    BackupEvery = "backup-every", Duration, Abstains;
+    ElectionTimeout = "election-timeout", Duration, Abstains;
+    Express = "express", Digest, Abstains;
+    HomeGrace = "home-grace", Duration, Abstains;
+    LeaseTtl = "lease-ttl", Duration, Abstains;
+    Location = "location", Digest, Abstains;
 }
+
+/// These must also be the same on nodes without a vote.
+const OF_EVERY_NODE: [Setting; 5] = [
+    Setting::ElectionTimeout,
+    Setting::Express,
+    Setting::HomeGrace,
+    Setting::LeaseTtl,
+    Setting::Location,
+];
+
+/// The digest of a setting that is not set, where that differs from any value.
+pub const UNSET: u64 = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -143,7 +163,7 @@ impl fmt::Display for Votes {
         let (name, kind, _) = self.setting.row();
         let describe = |(node, value)| match (value, kind) {
             (Value::Undeclared, _) => format!("unknown on node {node}"),
-            (Value::Unset, _) => format!("unset on node {node}"),
+            (Value::Unset, _) | (Value::Set(UNSET), Kind::Digest) => format!("unset on node {node}"),
             (Value::Set(u64::MAX), Kind::Duration) => format!("never on node {node}"),
             (Value::Set(ms), Kind::Duration) => {
                 format!(
@@ -217,13 +237,20 @@ impl SharedSettings {
             votes.values.retain(|(_, value)| *value != Value::Undeclared);
             differing.extend(votes.differ().then(|| votes.to_string()));
         }
-        let why = || {
-            format!(
-                "the voters differ in {}; give them the same settings",
-                differing.join(" and ")
-            )
-        };
-        Ok((!differing.is_empty()).then(why))
+        Ok(describe("the voters differ", &differing))
+    }
+
+    /// Describes the settings in which this node, if it has no vote, differs from all voters.
+    pub fn difference_from_voters(&self) -> Result<Option<String>, MetaError> {
+        let mut differing = Vec::new();
+        for setting in OF_EVERY_NODE {
+            let (mut votes, own) = (self.votes(setting)?, value_in(&self.own, setting));
+            if votes.highest().is_some() && votes.cast().all(|(_, value)| value != own) {
+                votes.values.push((self.meta.node(), own));
+                differing.push(votes.to_string());
+            }
+        }
+        Ok(describe("this node and the voters differ", &differing))
     }
 
     fn is_shared(&self) -> Result<bool, MetaError> {
@@ -256,6 +283,15 @@ impl SharedSettings {
         }
         Ok(Votes { setting, values })
     }
+}
+
+fn describe(who: &str, differing: &[String]) -> Option<String> {
+    (!differing.is_empty()).then(|| {
+        format!(
+            "{who} in {}; give them the same settings",
+            differing.join(" and ")
+        )
+    })
 }
 
 fn value_in(declared: &[DeclaredSetting], setting: Setting) -> Value {

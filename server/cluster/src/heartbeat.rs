@@ -22,19 +22,21 @@ use millrace_server_channel::peer::directory::Peers;
 use millrace_server_channel::peer::pb::{self, heartbeat_response::Answer};
 use millrace_server_channel::peer::serve::Heartbeats;
 use millrace_server_stores::holds::Holds;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::conditions::told;
-use crate::handicaps::{Probes, ReplicaWatch, give_way, votes};
+use crate::handicaps::{ReplicaWatch, votes};
 use crate::leader::{Control, limited};
 use crate::ownership::Registration;
-use crate::{disks, uptime};
+use crate::{disks, give_way, uptime};
 
 /// A heartbeat that was not granted is tried again after this part of the interval.
 const RETRIES_PER_BEAT: u32 = 4;
 /// The interval of heartbeats while a starting node waits for the cluster time.
 const CLOCK_RETRY: Duration = Duration::from_millis(100);
+/// The first heartbeat waits so long for a probe. Without one, the node's free channels would go to others and back.
+const PROBE_WAIT: Duration = Duration::from_millis(200);
 
 /// What was written longer ago counts little in the rate that is told.
 const AVERAGED_OVER: Duration = Duration::from_secs(4);
@@ -67,16 +69,19 @@ impl HeartbeatTask {
     /// Beats until `stop`, or until this registration is over. A node that the cluster has left behind cannot see which channels
     /// are its own. It falls silent, so that the leader frees all of them.
     pub async fn run(self, stop: CancellationToken) -> Result<(), Over> {
-        let probes = Probes::default();
+        let probes = self.control.probes();
         tokio::select! {
             biased;
-            ended = self.beat(&probes, stop) => ended,
-            never = probes.run(&self.meta, &self.peers), if !planted(Bug::UnreachableKeeps) => match never {},
-            never = give_way(&self.meta, &self.peers) => match never {},
+            ended = self.beat(stop) => ended,
+            never = probes.run(&self.meta, &self.peers) => match never {},
+            never = give_way::while_serving(&self.meta, &self.peers, &self.control) => match never {},
         }
     }
 
-    async fn beat(&self, probes: &Probes, stop: CancellationToken) -> Result<(), Over> {
+    async fn beat(&self, stop: CancellationToken) -> Result<(), Over> {
+        let probes = self.control.probes();
+        let mut is_unprobed =
+            probes.is_unprobed(&self.meta) && timeout(PROBE_WAIT, probes.probed()).await.is_err();
         let mut replica = ReplicaWatch::default();
         let every = self.control.heartbeat_interval();
         let mut beats = interval(every);
@@ -99,10 +104,12 @@ impl HeartbeatTask {
                 Ok(()) = channels.changed() => {}
                 Ok(()) = leadership.changed() => whom = None,
                 () = self.lifecycle.drained(), if !draining => {}
+                () = probes.probed(), if is_unprobed => {}
                 Ok(()) = left_behind.changed() => {}
                 () = stop.cancelled() => return Ok(()),
             }
             draining = self.lifecycle.is_draining();
+            is_unprobed = is_unprobed && probes.is_unprobed(&self.meta);
             // This task has threads of its own. If those of the channels hang, the lease must run out, so that other nodes
             // take the channels over.
             if self.lifecycle.is_stuck() {
@@ -111,7 +118,7 @@ impl HeartbeatTask {
             let asked = self.lease.ask();
             // Without them, the report shows a backlog.
             let renewals = self.ttls.overdue_renewals().unwrap_or_default();
-            let request = self.request(&mut rates, probes, &replica, &renewals);
+            let request = self.request(&mut rates, is_unprobed, &replica, &renewals);
             let tells = draining;
             let answer = tokio::select! {
                 answer = self.ask(whom, request, every * 2) => answer,
@@ -220,7 +227,7 @@ impl HeartbeatTask {
     fn request(
         &self,
         rates: &mut Rates,
-        probes: &Probes,
+        unprobed: bool,
         replica: &ReplicaWatch,
         renewals: &[RenewStream],
     ) -> pb::HeartbeatRequest {
@@ -268,7 +275,9 @@ impl HeartbeatTask {
             claim_wanted: self.voter_claims.as_ref().and_then(VoterClaims::wanted),
             claimed_through: self.voter_claims.as_ref().and_then(VoterClaims::claimed),
             handicap: handicap.into(),
-            unreachable: probes.unreachable(),
+            unreachable: self.control.probes().unreachable(),
+            unprobed,
+            crash_loop: self.lifecycle.crash_loop().is_some(),
             uptime: report.period.map(uptime::encode_period),
             availability: Some(uptime::encode_availability(report)),
             renewals: renewals.iter().map(uptime::encode_renewal).collect(),

@@ -9,6 +9,7 @@ pub mod caches;
 pub mod conditions;
 mod disks;
 mod error;
+pub mod give_way;
 mod handicaps;
 pub mod heartbeat;
 pub mod identity;
@@ -43,6 +44,7 @@ use tonic::service::Routes;
 
 use self::caches::Caches;
 pub use self::error::{ClusterError, IdentityError};
+pub use self::handicaps::Probes;
 pub use self::identity::read_tls;
 pub use self::network::Connector;
 use self::network::{accepted, listen};
@@ -117,7 +119,7 @@ impl Cluster {
             ..MetaOptions::new(dir, config.node)
         };
         let meta = Meta::open(options).await?;
-        wait_for_group(&meta).await?;
+        wait_for_group(&meta, &config.cluster_advertise).await?;
         Ok(Self {
             meta,
             disk: ZoneService::new(env.process.buffers.transfer_bytes),
@@ -217,12 +219,28 @@ impl QuorumWait {
     }
 }
 
+/// Shows that the leader reaches this node at its `address`, and that this node's state is current.
+async fn catch_up(meta: &Meta, address: &str) -> Result<(), MetaError> {
+    meta.linearize().await?;
+    // With a wrong address, the node would get channels and then hear nothing more.
+    if meta
+        .members()
+        .iter()
+        .any(|it| it.node == meta.node() && it.address != address)
+    {
+        return Err(MetaError::Retry(
+            "the leader has not reached this node at its new cluster-advertise yet".into(),
+        ));
+    }
+    Ok(())
+}
+
 /// Waits until the group has a leader and this node's state is as new as the group's was then.
-async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
+async fn wait_for_group(meta: &Meta, address: &str) -> Result<(), MetaError> {
     let begun = Instant::now();
     let mut logged = None;
     let mut applied = meta.applied_index();
-    while let Err(error) = meta.linearize().await {
+    while let Err(error) = catch_up(meta, address).await {
         if !error.retryable() {
             return Err(error);
         }
@@ -241,8 +259,9 @@ async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
             QuorumWait::Long => tracing::warn!(
                 condition = NO_LEASE.name,
                 %error,
-                "still waiting for a quorum (a majority of the voters); if this node's address has changed, the \
-                 others reach it once their DNS caches expire"
+                cluster_advertise = address,
+                "still waiting for a quorum (a majority of the voters), which must reach this node at its \
+                 cluster-advertise; if its IP address has changed, they do once their DNS caches expire"
             ),
             QuorumWait::Failed => tracing::error!(
                 condition = NO_LEASE.name,

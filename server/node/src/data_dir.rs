@@ -81,6 +81,11 @@ impl DataDir {
         self.path.join("clock")
     }
 
+    /// The file that exists while a node runs, with the times of its recent crashes.
+    pub fn crashes(&self) -> PathBuf {
+        self.path.join("crashes")
+    }
+
     /// The file with the first access token, unless the operator has another one.
     pub fn root_token(&self) -> PathBuf {
         self.path.join("root-token")

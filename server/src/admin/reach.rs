@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use millrace_api::printable;
 use millrace_server_base::env::Env;
 use millrace_server_base::socket;
 use millrace_server_node::config::{
@@ -62,7 +63,7 @@ pub struct ReachArgs {
     #[arg(long, global = true)]
     pub json: bool,
 
-    /// Timeout for the command [default: 15s; 10m for check and for commands that wait for a membership change; none for
+    /// Timeout for the command [default: 15s; 10m for check, status --wait and commands that wait for a membership change; none for
     /// those that read or copy all stored data; 30s per request for token and usage]
     #[arg(long, value_name = "DURATION", global = true, value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
@@ -195,6 +196,13 @@ impl ReachArgs {
             });
         }
         Ok(nodes)
+    }
+}
+
+/// Prints a [`Client::location_note`].
+pub(super) fn note_location(note: Option<String>) {
+    if let Some(note) = note {
+        output::note(&format!("millrace: {}\n", printable::line(&note)));
     }
 }
 

@@ -359,7 +359,7 @@ async fn metric(node: &TestNode, prefix: &str) -> usize {
 
 #[tokio::test]
 async fn stalled_readers_past_their_share_are_cut_without_reading_again() {
-    const READERS: usize = 160;
+    const READERS: usize = 260;
     for builder in [
         http_client::builder()
             .http2_prior_knowledge()
@@ -369,7 +369,8 @@ async fn stalled_readers_past_their_share_are_cut_without_reading_again() {
         let (home, member, client) = (located("us"), located("eu"), builder.build().unwrap());
         crate::locations::join(&home, "eu", &member).await;
         let (api, _) = large_stream(&home, &member).await;
-        let url = format!("{}/v1/streams/large/records?seq_num=0", member.url());
+        // About one window. With more, the owner's memory fills first, and it waits as for direct readers.
+        let url = format!("{}/v1/streams/large/records?tail_offset=2", member.url());
         let mut stalled = Vec::new();
         for _ in 0..READERS {
             let request = client.get(&url).bearer_auth(ROOT).header("s2-basin", &api.basin);
@@ -389,7 +390,7 @@ async fn stalled_readers_past_their_share_are_cut_without_reading_again() {
 }
 
 #[tokio::test]
-async fn a_token_that_fills_its_share_of_the_forwarding_memory_leaves_room_for_another() {
+async fn without_a_memory_limit_a_tokens_forwarded_followers_are_unlimited_and_it_can_still_append() {
     let (home, member) = (located("us"), located("eu"));
     crate::locations::join(&home, "eu", &member).await;
     let api = root(&member)
@@ -403,19 +404,12 @@ async fn a_token_that_fills_its_share_of_the_forwarding_memory_leaves_room_for_a
         .over(Transport::S2sHttp2);
     let greedy = greedy.with(|it| it.options.headers = vec![("x-padding", "x".repeat(12_000))]);
     let mut followers = Vec::new();
-    let refusal = 'fill: loop {
-        assert!(followers.len() < 5000, "no limit");
+    // With their headers, they take more than a token's share of the memory for requests.
+    while followers.len() < 3000 {
         let fresh = greedy.moved_to(member.addr);
-        for opened in join_all((0..50).map(|_| fresh.follow(""))).await {
-            match opened {
-                Ok(follower) => followers.push(follower),
-                Err(refusal) => break 'fill refusal,
-            }
-        }
-    };
-    assert!(
-        format!("{refusal:?}").contains("forwarded requests"),
-        "{refusal:?}"
-    );
+        let opened = join_all((0..50).map(|_| fresh.follow(""))).await;
+        followers.extend(opened.into_iter().map(Result::unwrap));
+    }
+    greedy.moved_to(member.addr).write(&["y"]).await;
     api.write(&["x"]).await;
 }

@@ -36,6 +36,7 @@ mod speculation;
 mod status;
 mod top;
 mod traces;
+mod unwell;
 mod upgrade;
 mod usage;
 mod watches;

@@ -42,8 +42,35 @@ async fn commands_name_a_basins_other_location_and_a_pending_revocation() -> Res
         .await
         .assert_fails("exists in location \"eu\"");
 
+    let at_data_dir = async |name, args| {
+        run(millrace(args)
+            .arg("--data-dir")
+            .arg(scratch.path().join(format!("{name}-data"))))
+        .await
+    };
+    let backup = format!("file://{}", scratch.path().join("backup").display());
+    let store = format!("file://{}", scratch.path().join("eu-store").display());
+    let offline = ["storage", "verify", "--store", &store];
+    let commands: [&[&str]; 3] = [
+        &["storage", "verify"],
+        &["top", "basins"],
+        &["backup", "create", "--to", &backup],
+    ];
+    for command in commands {
+        let ran = at_data_dir("us", command).await.assert_ok();
+        assert!(
+            ran.says("covers only location us; run it separately in eu"),
+            "{ran:?}"
+        );
+    }
+    at_data_dir("us", &["cluster", "streams", "eu-orders"])
+        .await
+        .assert_fails("the basin is in location eu");
+
     at(&home, &["token", "issue", "first"]).await.assert_ok();
     member.stop().await?;
+    let stopped = at_data_dir("eu", &offline).await.assert_ok();
+    assert!(stopped.says("covers only location eu"), "{stopped:?}");
     let revoked = at(&home, &["token", "revoke", "first"]).await.assert_ok();
     assert!(revoked.says("may still work in eu"), "{revoked:?}");
     Ok(())

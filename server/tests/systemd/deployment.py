@@ -9,7 +9,7 @@ from page import OPERATOR, ROOT, sections, steps
 CERTIFY, INSTALL, CONFIGURE, START, INSPECT = sections("operate/deploy.md")["A three-node cluster"]
 (PREAMBLE,) = sections("operate/runbooks.md")[""]
 CONFIG = "/etc/millrace/millrace.toml"
-HEALTHY = "until millrace cluster status; do sleep 1; done"
+HEALTHY = "millrace cluster status --wait"
 STREAM = "my-basin/orders"
 ABC = {1: "a", 2: "b", 3: "c"}
 

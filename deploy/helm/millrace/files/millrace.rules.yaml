@@ -342,8 +342,8 @@ groups:
         expr: millrace_condition{job=~".*millrace.*",name="settings_differ"} > 0
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} sees voters that would keep data for different times'
-          description: Give every voter the same value of the setting that /readyz names.
+          summary: '{{ $labels.instance }} sees nodes that differ in a setting that must be the same'
+          description: Give every node the same value of the setting that /readyz names.
           runbook: docs/operate/troubleshooting.md#conditions
 
       - alert: MillraceCertificateExpiresIn30Days
@@ -424,6 +424,23 @@ groups:
         annotations:
           summary: The voters cannot reach the forward port of {{ $labels.instance }}
           description: Check forward-advertise and the firewall.
+          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+
+      - alert: MillraceForwardBlocked
+        expr: millrace_condition{job=~".*millrace.*",name="forward_blocked"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} reports a forward port that a voter does not reach'
+          description: Read the nodes in its /readyz. Check forward-advertise and the firewall.
+          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+
+      - alert: MillraceCrashLoop
+        # Over a range, because the node is down at many scrapes.
+        expr: max_over_time(millrace_condition{job=~".*millrace.*",name="crash_loop"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} keeps crashing'
+          description: Read the cause in its log, or in the kernel's if it ran out of memory. Restart no other node meanwhile.
           runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
 
       - alert: MillraceReplicaStalled

@@ -52,6 +52,9 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::RoomBeforeLock | Bug::OneAppendRoom | Bug::UnreachableKeeps | Bug::StalledKeeps => {
             ("plain", Series("pressure"))
         }
+        Bug::StartingLeads | Bug::UnprobedOwns | Bug::CrashLoopOwns | Bug::WrongAddressKept => {
+            ("plain", Series("unwell"))
+        }
         Bug::ResentAsRefused => ("mixed", Series("handover")),
         Bug::AnsweredUndecided | Bug::VoidFramesReplayed => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
         Bug::WithdrawnOfferCompleted => ("mixed", Rounds(DECISIONS_ARE_LATE, 5.0)),

@@ -28,6 +28,7 @@ use crate::disk;
 use crate::elastic::{Elastic, Hiring};
 use crate::erasure::Erasure;
 use crate::events::Events;
+use crate::faults::Kind;
 use crate::findings::Findings;
 use crate::haste::Haste;
 use crate::layout::Layout;
@@ -170,6 +171,8 @@ pub struct SimNode {
     /// What else it is asked for.
     pub orders: Orders,
     pub backups: Requests,
+    /// The fault that gives its next process a wrong setting.
+    pub mistake: Rc<Cell<Option<Kind>>>,
     /// The Express zones that its process was started with.
     express: Rc<RefCell<Option<String>>>,
     disk: PathBuf,
@@ -229,6 +232,8 @@ impl SimNode {
         let is_idle = idle.clone();
         let hiring = Rc::new(Cell::new(None));
         let hired = hiring.clone();
+        let mistake = Rc::new(Cell::new(None));
+        let mistaken = mistake.clone();
         sim.host(host(number), move || {
             let env = match &world.releases {
                 Some(releases) => releases.begin_process(number, env.clone()),
@@ -241,6 +246,7 @@ impl SimNode {
                 number,
                 role,
                 hiring: hired.get(),
+                mistake: mistaken.get(),
                 shape,
                 dir: dir.clone(),
                 env: world.events.watch(number, env),
@@ -277,6 +283,7 @@ impl SimNode {
             stop,
             orders,
             backups,
+            mistake,
             express,
             disk,
             state: State::Up,

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use super::{CLUSTER_PORT, FORWARD_PORT, HTTP_PORT, Shape, Shown, World, host};
 use crate::backups::Requests;
 use crate::elastic::Hiring;
+use crate::faults::Kind;
 use crate::haste::Haste;
 use crate::lifetimes::Lifetimes;
 use crate::locations::Site;
@@ -26,6 +27,7 @@ use crate::tenants;
 
 /// What a node's lease is worth after it was last heard of, and an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const UNUSED_PORT: u16 = 7999;
 /// In the error of a worker that the cluster has forgotten.
 const FORGOTTEN: &str = "was removed from the cluster";
 
@@ -35,6 +37,7 @@ pub struct Process {
     pub role: Role,
     /// `None` for a member.
     pub hiring: Option<Hiring>,
+    pub mistake: Option<Kind>,
     pub shape: Shape,
     pub dir: PathBuf,
     pub env: Env,
@@ -210,6 +213,18 @@ impl Process {
                 .as_ref()
                 .map(|it| it.finalize_after(self.number)),
             ..in_haste
+        };
+        let wrong = Some(format!("{}:{UNUSED_PORT}", host(self.number)));
+        let settings = match self.mistake {
+            Some(Kind::WrongForward) => Settings {
+                forward_advertise: wrong,
+                ..settings
+            },
+            Some(Kind::WrongCluster) => Settings {
+                cluster_advertise: wrong,
+                ..settings
+            },
+            _ => settings,
         };
         let settings = if self.shape.tenants {
             tenants::configure(settings)

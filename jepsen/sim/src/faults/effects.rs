@@ -14,6 +14,7 @@ use crate::network::Barrier;
 use crate::operator::{Errand, change_membership, move_a_stream, promote, restore_membership, send};
 use crate::replacement::Replacement;
 use crate::store::{Creates, ExitReason, Store};
+use crate::unwell;
 use crate::zones::Lives;
 
 impl Fault {
@@ -32,6 +33,10 @@ impl Fault {
             Kind::Pause => format!("node {node} is suspended"),
             Kind::StoreHold => format!("what node {node} and the store send each other is late"),
             Kind::Move => format!("node {node} is asked to move a stream"),
+            Kind::StaysStarting => format!("node {node} starts without its stores"),
+            Kind::WrongForward => format!("node {node} has a wrong forward-advertise"),
+            Kind::WrongCluster => format!("node {node} has a wrong cluster-advertise"),
+            Kind::CrashLoop => format!("node {node} crashes again and again"),
             Kind::Drain => format!("node {node} is drained"),
             Kind::Membership => format!("the membership of node {node} changes"),
             Kind::Hold => format!("what nodes {node} and {others:?} send each other is late"),
@@ -113,7 +118,15 @@ impl Fault {
             }
             Kind::Restart => self.crashed(nodes).for_each(|node| node.ask_to_stop()),
             // Whose turn it is depends on the time.
-            Kind::RestartRolling => {}
+            Kind::RestartRolling | Kind::CrashLoop => {}
+            Kind::StaysStarting => {
+                world.stores(|store| store.cut_off(self.node, true));
+                self.crashed(nodes).for_each(|node| node.start_anew(sim));
+            }
+            Kind::WrongForward | Kind::WrongCluster => self.crashed(nodes).for_each(|node| {
+                node.mistake.set(Some(self.kind));
+                node.ask_to_stop();
+            }),
             Kind::Release => self.change_release(nodes, world),
             Kind::Pause => {
                 self.everybody(nodes, |a, b| sim.hold(a, b));
@@ -181,7 +194,12 @@ impl Fault {
                 }
             }
             // They start again by themselves.
-            Kind::Restart | Kind::RestartRolling => {}
+            Kind::Restart | Kind::RestartRolling | Kind::CrashLoop => {}
+            Kind::StaysStarting => world.stores(|store| store.cut_off(self.node, false)),
+            Kind::WrongForward | Kind::WrongCluster => self.crashed(nodes).for_each(|node| {
+                node.mistake.set(None);
+                node.start_anew(sim);
+            }),
             // It stays where it is.
             Kind::Move => {}
             Kind::Drain => self.crashed(nodes).for_each(|node| node.set_drained(false)),
@@ -395,6 +413,14 @@ impl Fault {
             each(&host(self.node), &host(other));
         }
         each(&host(self.node), CLIENTS);
+    }
+
+    /// Crashes the node of a crash loop if that is due after `before`, and not after `now`.
+    pub(super) fn crash_if_due(&self, before: Option<Duration>, sim: &mut Sim<'_>, nodes: &mut [SimNode]) {
+        let life = |at: Duration| Some(at.checked_sub(self.from)?.as_millis() / unwell::LIFE.as_millis());
+        if before.and_then(life) != life(sim.elapsed()) {
+            self.crashed(nodes).for_each(|node| node.start_anew(sim));
+        }
     }
 
     /// One node after the other has its turn while the fault lasts: whose begins behind `before`, and not behind `now`.

@@ -94,6 +94,15 @@ pub enum Kind {
     LogHold,
     /// A process's next create in the metadata log lands without an answer. Then it does not reach the store.
     LogCut,
+    /// A process crashes, and the next one reaches no store, so it stays starting. Drawn in the series `unwell`, like the
+    /// next three.
+    StaysStarting,
+    /// A node is restarted with a wrong port in `forward-advertise`, and later with the right one.
+    WrongForward,
+    /// The same for `cluster-advertise`.
+    WrongCluster,
+    /// A node crashes every few seconds.
+    CrashLoop,
     /// The store says of a create that it was done, and throws away what stood there. No store may do that: whoever
     /// looks for faults must find this one. Never drawn.
     StoreLies,
@@ -108,12 +117,22 @@ impl Kind {
                 && !matches!(kind, Self::ChunkHold | Self::ChunkCut | Self::SegmentHold)
                 && *kind != Self::ClockWrong
                 && !kind.is_of_a_port()
+                && !Self::UNWELL.contains(kind)
                 && !kind.is_elastic()
                 && !kind.is_of_zones()
                 && !kind.needs_standalone()
         })
         .collect()
     }
+
+    /// The states in which a node runs, but is not fit for every role.
+    pub const UNWELL: [Self; 5] = [
+        Self::StaysStarting,
+        Self::Drain,
+        Self::WrongForward,
+        Self::WrongCluster,
+        Self::CrashLoop,
+    ];
 
     /// The faults that apply to a standalone node with its metadata in the store.
     pub const STANDALONE: [Self; 13] = [
@@ -185,6 +204,10 @@ impl Kind {
             | Self::PowerLossAll
             | Self::Restart
             | Self::RestartRolling
+            | Self::StaysStarting
+            | Self::WrongForward
+            | Self::WrongCluster
+            | Self::CrashLoop
             | Self::Release => 0,
             Self::Hold | Self::Partition | Self::OneWay => 1,
             Self::HoldClients => 2,

@@ -23,6 +23,7 @@ use crate::events::Event;
 use crate::replacement::Replacement;
 use crate::schedule::{Planned, Schedule, Whom};
 use crate::store::ExitReason;
+use crate::unwell::UnwellNode;
 
 pub use self::kind::Kind;
 pub use self::series::Series;
@@ -248,6 +249,9 @@ impl Faults {
                 .filter(|node| Some(node.number) == turn)
                 .for_each(SimNode::ask_to_stop);
         }
+        for looping in self.installed.iter().filter(|it| it.kind == Kind::CrashLoop) {
+            looping.crash_if_due(before, sim, nodes);
+        }
     }
 
     /// Takes away those that are there, before their time.
@@ -261,6 +265,16 @@ impl Faults {
     pub fn cut_port(&self) -> Option<(Kind, u64, Duration)> {
         let cut = self.installed.iter().find(|fault| fault.kind.is_of_a_port())?;
         Some((cut.kind, cut.node, cut.from))
+    }
+
+    /// The node that is unwell now.
+    pub fn unwell(&self) -> Option<UnwellNode> {
+        let fault = self.installed.iter().find(|it| Kind::UNWELL.contains(&it.kind))?;
+        Some(UnwellNode {
+            kind: fault.kind,
+            node: fault.node,
+            since: fault.from,
+        })
     }
 
     /// Their time is over, and none is there.

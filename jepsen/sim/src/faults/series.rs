@@ -9,8 +9,8 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::{Fault, Kind, Lag, Way};
-use crate::progress;
 use crate::schedule::Whom;
+use crate::{progress, unwell};
 
 /// Nobody hears a node for so long that it is expired, in milliseconds.
 const UNHEARD_MS: Range<u64> = 8_000..9_500;
@@ -65,6 +65,8 @@ pub enum Series {
     /// Large appends compete for little room while streams move and nodes are drained. Then one port of a node may be cut
     /// for long. See [`progress`].
     Pressure,
+    /// A node stays starting, is drained, has a wrong address or is in a crash loop. See [`unwell`].
+    Unwell,
     /// Workers and caches come, have faults, and go.
     Scaling,
     /// The leader's clock is weeks off and it gets no heartbeats. Then it restarts with that clock.
@@ -115,12 +117,13 @@ impl Series {
         }
     }
 
-    /// The one about expiry, for about one seed in eight. No saved seed has these remainders.
-    pub fn draw_expiry(seed: u64) -> Option<Self> {
+    /// One about expiry for about one seed in eight, and `unwell` for one in twelve.
+    pub fn draw_apart(seed: u64) -> Option<Self> {
         match seed % 23 {
             14 => Some(Self::WrongClock),
             15 => Some(Self::Outage),
             16 => Some(Self::SlowCommit),
+            0 | 22 => Some(Self::Unwell),
             _ => None,
         }
     }
@@ -152,6 +155,8 @@ impl Series {
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
             // Also in haste, because expiry waits for heartbeats.
             Self::WrongClock | Self::Outage | Self::SlowCommit => Some(Duration::from_secs(2)),
+            // The same, because the status is judged within seconds.
+            Self::Unwell => Some(Duration::from_secs(2)),
             Self::Loss | Self::Absence | Self::Handover | Self::LongHandover | Self::Pressure => None,
             Self::SpeculationExpiry | Self::Retirement | Self::Calm | Self::Scaling => None,
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => None,
@@ -218,6 +223,7 @@ impl Series {
             Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
             Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),
             Self::Pressure => series.pressure(),
+            Self::Unwell => series.unwell(),
             Self::WrongClock => series.wrong_clock(),
             Self::Outage => series.outage(nodes),
             Self::SlowCommit => series.slow_commit(nodes),
@@ -298,6 +304,21 @@ impl<'a> Drawing<'a> {
                 Duration::ZERO,
                 progress::GIVEN_UP_WITHIN + 2 * progress::BOUND,
             );
+        }
+    }
+
+    fn unwell(&mut self) {
+        let kind = Kind::UNWELL[self.rng.random_range(0..Kind::UNWELL.len())];
+        self.whom = Whom::Node(self.rng.random_range(1..=self.nodes));
+        self.add(kind, Duration::ZERO, unwell::lasts(kind));
+        if matches!(kind, Kind::StaysStarting | Kind::Drain) {
+            // It gets the leadership, as it could by an election.
+            let elected = self.add(
+                Kind::Membership,
+                unwell::ELECTED_AFTER,
+                Duration::from_millis(500),
+            );
+            (elected.series, elected.draw) = (None, 0);
         }
     }
 

@@ -68,7 +68,7 @@ impl Run {
         let must_recover = self.recover == Some(true);
         let is_unspecified =
             draws_faults && self.series.is_none() && self.workload.is_none() && self.is_ordinary();
-        let series = Series::draw_expiry(self.seed);
+        let series = Series::draw_apart(self.seed);
         if series.is_some() && is_unspecified && is_cluster && self.nodes >= 3 && !must_recover {
             return Self {
                 series,
@@ -104,7 +104,7 @@ impl Run {
         let series = series.or((of_progress.random_ratio(1, 4) && is_open).then_some(Series::Pressure));
         let is_pressed = series == Some(Series::Pressure);
         // Nothing else goes wrong then, unless it is asked for.
-        let is_calm = series == Some(Series::Calm) || is_pressed;
+        let is_calm = matches!(series, Some(Series::Calm | Series::Unwell)) || is_pressed;
         let is_about_expiry = series.is_some_and(Series::is_about_expiry);
         let draws_faults = draws_faults && !is_calm && !is_about_expiry;
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
@@ -184,8 +184,10 @@ impl Run {
         let has_tenants = is_newest
             && tenants::draw(
                 self.seed,
-                self.tenants
-                    .or((must_recover || is_pressed || series == Some(Series::SlowCommit)).then_some(false)),
+                self.tenants.or((must_recover
+                    || is_pressed
+                    || matches!(series, Some(Series::SlowCommit | Series::Unwell)))
+                .then_some(false)),
             );
         // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
         let can_recover = is_cluster

@@ -43,6 +43,7 @@ use crate::store::Store;
 use crate::tenants::usage::Appends;
 use crate::tenants::{Door, Tenants};
 use crate::trace::{self, Trace};
+use crate::unwell::Unwell;
 use crate::watches::Watches;
 use crate::zones::Zones;
 
@@ -236,7 +237,13 @@ impl Run {
                 trace: trace.clone(),
             })
         });
+        let unwell = (series == Some(Series::Unwell) && kinds.is_empty()).then(|| Unwell {
+            current: Rc::default(),
+            env: world.env(0, &Machine::new(0, self.seed, 0)),
+            findings: findings.clone(),
+        });
         let clients = Clients {
+            unwell: unwell.clone(),
             watchers: watchers.clone(),
             progress: progress.clone(),
             world: world.clone(),
@@ -343,6 +350,9 @@ impl Run {
                 faults.step(&events, &mut sim, &mut nodes, &world);
                 if let Some((progress, cut)) = progress.as_ref().zip(faults.cut_port()) {
                     progress.note(now, cut);
+                }
+                if let Some(unwell) = &unwell {
+                    unwell.current.set(faults.unwell());
                 }
                 if let Some(disaster) = disaster.as_mut().filter(|_| faults.are_over(now)) {
                     let (members, guests) = nodes.split_at_mut(members);

@@ -25,7 +25,7 @@ pub enum RestoreError {
     )]
     Broken { first: Broken, problems: u64 },
     #[error(
-        "the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at"
+        "the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at. Each location has its own backups"
     )]
     NoBasin(BasinName),
     #[error("the backup has no stream {:?} in that basin, or it was being created or deleted. Check the name, or choose an earlier backup with --at", .0.as_str())]

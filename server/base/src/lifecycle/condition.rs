@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tracing::Level;
 
+use super::fitness::{NodeState, Rank};
+
 /// A kind of condition.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Rule {
@@ -52,11 +54,20 @@ const fn rule(name: &'static str, level: Level, after_secs: u64, unready: Unread
     }
 }
 
+/// A condition that is a state of the node, and begins at once.
+const fn state(name: &'static str, level: Level, state: NodeState, status: Status) -> Rule {
+    let unready = match state.fitness().clients {
+        Rank::Unfit | Rank::LastResort => Unready::Always,
+        Rank::SecondChoice | Rank::Fit => Unready::Never,
+    };
+    rule(name, level, 0, unready, status)
+}
+
 const MINUTE: u64 = 60;
 
 /// The lines `serving` and `stopping` say when these two begin and end.
-pub static STARTING: Rule = rule("starting", Level::INFO, 0, Unready::Always, Status::Degraded);
-pub static STOPPING: Rule = rule("stopping", Level::INFO, 0, Unready::Always, Status::Degraded);
+pub static STARTING: Rule = state("starting", Level::INFO, NodeState::Starting, Status::Degraded);
+pub static STOPPING: Rule = state("stopping", Level::INFO, NodeState::Stopping, Status::Degraded);
 /// The metadata group says this as an ERROR, also on a node that cannot start because of it.
 pub static LEFT_BEHIND: Rule = rule("left_behind", Level::INFO, 0, Unready::Always, Status::Degraded);
 /// Threads do not get on with their work. How long that has lasted is part of what is seen.
@@ -67,23 +78,41 @@ pub static NO_LEASE: Rule = rule("no_lease", Level::ERROR, 10, Unready::Always, 
 /// The node is no member of its cluster any more.
 pub static REMOVED: Rule = rule("removed", Level::ERROR, 10, Unready::Always, Status::Known);
 /// Most other voters get no answer from this node's forward port.
-pub static UNREACHABLE: Rule = rule("unreachable", Level::ERROR, 0, Unready::Always, Status::Degraded);
+pub static UNREACHABLE: Rule = state(
+    "unreachable",
+    Level::ERROR,
+    NodeState::Unreachable,
+    Status::Degraded,
+);
+/// A voter has not reached this node's forward port since its start, or this voter does not reach a member's.
+pub static FORWARD_BLOCKED: Rule = rule(
+    "forward_blocked",
+    Level::WARN,
+    MINUTE,
+    Unready::Never,
+    Status::Degraded,
+);
+/// The node has crashed several times within a short time. A restart may be the remedy, so the status does not fail.
+pub static CRASH_LOOP: Rule = state("crash_loop", Level::WARN, NodeState::CrashLoop, Status::Remark);
 /// This node's metadata replica is behind the leader's and applies nothing.
-pub static REPLICA_STALLED: Rule = rule(
+pub static REPLICA_STALLED: Rule = state(
     "replica_stalled",
     Level::ERROR,
-    0,
-    Unready::Always,
+    NodeState::ReplicaStalled,
     Status::Degraded,
 );
 /// A flush keeps failing to store a segment object.
-pub static FLUSH_FAILING: Rule = rule("flush_failing", Level::ERROR, 0, Unready::Never, Status::Degraded);
-/// The node has lost its channels for one of these three reasons, and waits before it gets any again.
-pub static CHANNELS_WITHHELD: Rule = rule(
+pub static FLUSH_FAILING: Rule = state(
+    "flush_failing",
+    Level::ERROR,
+    NodeState::FlushFailing,
+    Status::Degraded,
+);
+/// The node has lost its channels because it could not serve them, and waits before it gets any again.
+pub static CHANNELS_WITHHELD: Rule = state(
     "channels_withheld",
     Level::WARN,
-    0,
-    Unready::Never,
+    NodeState::Recovering,
     Status::Remark,
 );
 /// The standard store takes nothing: it is full, denies it, or does not answer.
@@ -222,7 +251,7 @@ pub static SECURITY_DIFFERS: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
-/// The voters differ in a setting by which one node deletes for all, for longer than a rolling restart takes.
+/// Nodes differ in a setting that must be the same, for longer than a rolling restart takes.
 pub static SETTINGS_DIFFER: Rule = rule(
     "settings_differ",
     Level::WARN,
@@ -271,7 +300,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 42] = [
+pub static RULES: [&Rule; 44] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -279,6 +308,8 @@ pub static RULES: [&Rule; 42] = [
     &NO_LEASE,
     &REMOVED,
     &UNREACHABLE,
+    &FORWARD_BLOCKED,
+    &CRASH_LOOP,
     &REPLICA_STALLED,
     &FLUSH_FAILING,
     &CHANNELS_WITHHELD,

@@ -1,6 +1,7 @@
 //! The state of the node: starting, ready, draining; and what is not as it should be.
 
 pub mod condition;
+pub mod fitness;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -32,6 +33,17 @@ pub struct Lifecycle {
     found: Arc<ArcSwap<Vec<Condition>>>,
     /// When the node's threads were last seen to get on; `None` before anybody looks.
     ran: Arc<Mutex<Option<Instant>>>,
+    crash_loop: Arc<OnceLock<CrashLoop>>,
+}
+
+/// The node has crashed several times within a short time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CrashLoop {
+    pub crashes: usize,
+    /// From the first of them to the last.
+    pub within: Duration,
+    /// It counts as a crash loop until then.
+    pub until: Instant,
 }
 
 impl Lifecycle {
@@ -97,6 +109,23 @@ impl Lifecycle {
 
     pub fn is_cordoned(&self) -> bool {
         self.cordoned.load(Relaxed)
+    }
+
+    /// Call it once, before the node registers.
+    pub fn set_crash_loop(&self, found: CrashLoop) {
+        self.crash_loop.get_or_init(|| found);
+    }
+
+    pub fn crash_loop(&self) -> Option<CrashLoop> {
+        self.crash_loop
+            .get()
+            .copied()
+            .filter(|it| Instant::now() < it.until)
+    }
+
+    /// Whether `/readyz` fails for another reason than the start or the stop.
+    pub fn is_unfit_for_clients(&self) -> bool {
+        self.left_behind.get().is_some() || self.found.load().iter().any(|it| it.holds && it.unready)
     }
 
     /// Takes from a heartbeat whether the cluster requires access tokens. This node's metadata may not show it yet.

@@ -100,12 +100,21 @@ impl Peers {
         }
     }
 
-    /// Whether the node answers on its forward port. Every release answers an empty heartbeat there, without any effect.
+    /// Whether the node answers on its forward port. The probe is a heartbeat without an incarnation, which grants nothing.
     pub async fn answers(&self, node: NodeId, timeout: Duration) -> bool {
         let Ok(peer) = self.peer(node) else { return false };
-        let mut client = client(self.shared.heartbeats.channel(&peer));
-        let asked = client.heartbeat(pb::HeartbeatRequest::default());
-        matches!(tokio::time::timeout(timeout, asked).await, Ok(Ok(_)))
+        let probe = async |channel| {
+            let request = pb::HeartbeatRequest {
+                node: self.shared.meta.node().0,
+                ..pb::HeartbeatRequest::default()
+            };
+            client(channel).heartbeat(request).await.is_ok()
+        };
+        // After a restart of that node, the shared connection may still wait before its next attempt.
+        let transport = &self.shared.heartbeats;
+        let asked =
+            async { probe(transport.channel(&peer)).await || probe(transport.new_channel(&peer)).await };
+        tokio::time::timeout(timeout, asked).await.unwrap_or(false)
     }
 
     /// The address that the metadata have of a node.

@@ -15,6 +15,7 @@ use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use millrace_server_base::rpc::reply::{self, Refusal};
 use tonic::Status;
 
+use super::pb;
 use super::serve::Heartbeats;
 
 /// The route, which exists before the node can answer. Clones share it. It keeps nothing of the node alive.
@@ -32,10 +33,18 @@ impl HeartbeatService {
     pub fn answer_with(&self, heartbeats: &Arc<dyn Heartbeats>) {
         self.0.get_or_init(|| Arc::downgrade(heartbeats));
     }
+
+    /// Whether [`Self::answer_with`] has been called.
+    pub fn has_begun(&self) -> bool {
+        self.0.get().is_some()
+    }
 }
 
 async fn heartbeat(State(service): State<HeartbeatService>, request: Request) -> Result<Response, Refusal> {
-    let request = Incoming::new(request, MESSAGE_MAX)?.only().await?;
+    let request: pb::HeartbeatRequest = Incoming::new(request, MESSAGE_MAX)?.only().await?;
+    if request.incarnation.is_empty() {
+        return Err(Status::failed_precondition("this is the cluster port, not the forward port").into());
+    }
     let heartbeats = service.0.get().and_then(Weak::upgrade);
     let heartbeats = heartbeats.ok_or_else(|| Status::unavailable("this node is starting or stopping"))?;
     Ok(reply::message(&heartbeats.heartbeat(request).await))

@@ -34,9 +34,12 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Incarnation, NodeId};
 use millrace_metadata::command::ExpireNode;
 use millrace_metadata::error::StoreError;
+use millrace_metadata::query::NodeRecord;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Meta, Role};
 use millrace_server_base::config::{BalanceConfig, LeaseTiming};
+use millrace_server_base::lifecycle::condition::STOPPING;
+use millrace_server_base::lifecycle::fitness::{NodeState, Rank};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
 use millrace_server_base::ttl::Meter;
@@ -50,7 +53,7 @@ use self::placement::{Candidate, Placement, place};
 use self::scaling::Pace;
 use self::sidelines::{Said, Sidelines};
 use crate::caches::Caches;
-use crate::handicaps::votes;
+use crate::handicaps::{Probes, votes};
 use crate::uptime::encode_period;
 
 /// Heartbeats, and looks at the channels, in the time of a lease.
@@ -74,6 +77,7 @@ struct Shared {
     /// What a leader last told this node.
     workers_wanted: Mutex<Option<u32>>,
     sidelined: Mutex<Option<pb::Sidelined>>,
+    probes: Probes,
     caches: Caches,
     /// The settings that nodes without a vote take from the leader.
     limits: Limits,
@@ -110,6 +114,8 @@ struct Report {
     /// Channels that the node is excluded from for a while, because it could not write them.
     avoid: BTreeSet<ChannelId>,
     draining: bool,
+    /// Those that the node knows by itself.
+    states: Vec<NodeState>,
     /// The node's wall clock at that time; 0 if it was not sent.
     now_ms: u64,
     conditions: Vec<pb::Condition>,
@@ -131,7 +137,20 @@ struct Report {
 
 impl Report {
     fn new(request: &pb::HeartbeatRequest, at: Instant) -> Self {
+        let states = [
+            (
+                request.conditions.iter().any(|it| it.name == STOPPING.name),
+                NodeState::Stopping,
+            ),
+            (request.draining, NodeState::Drained),
+            (request.unprobed, NodeState::Unprobed),
+            (request.crash_loop, NodeState::CrashLoop),
+        ];
         Self {
+            states: states
+                .into_iter()
+                .filter_map(|(is, state)| is.then_some(state))
+                .collect(),
             at,
             loads: request.channels.clone(),
             avoid: request.avoid.iter().copied().map(ChannelId).collect(),
@@ -154,7 +173,7 @@ impl Report {
 
     /// Whether both reports lead to the same assignment.
     fn places_as(&self, other: &Self) -> bool {
-        self.draining == other.draining && self.avoid == other.avoid
+        self.states == other.states && self.avoid == other.avoid
     }
 
     /// The present time on the node's wall clock.
@@ -183,6 +202,7 @@ impl Control {
                 balance,
                 workers_wanted: Mutex::new(None),
                 sidelined: Mutex::new(None),
+                probes: Probes::default(),
                 caches,
                 limits,
                 read_links_off,
@@ -193,6 +213,38 @@ impl Control {
 
     pub fn caches(&self) -> &Caches {
         &self.shared.caches
+    }
+
+    pub fn probes(&self) -> &Probes {
+        &self.shared.probes
+    }
+
+    /// Whether this node leads, and is to leave that to `other`.
+    pub fn gives_way_to(&self, other: NodeId) -> bool {
+        // A new leader may not have heard its own heartbeat yet.
+        let is_new = self
+            .term()
+            .as_ref()
+            .is_some_and(|term| term.since.elapsed() < self.patience());
+        let ranks = self.leader_ranks(other);
+        ranks.is_some_and(|(own, other)| own.gives_way_to(other) && (own > Rank::Unfit || !is_new))
+    }
+
+    /// Why `other` would hand the leadership back to this leader.
+    pub fn keeps_from_leading(&self, other: NodeId) -> Option<NodeState> {
+        let (_, rank) = self
+            .leader_ranks(other)
+            .filter(|(own, it)| it.gives_way_to(*own))?;
+        let states = self.term().as_ref()?.sidelines.states(other, Instant::now());
+        states.into_iter().find(|it| it.fitness().leader == rank)
+    }
+
+    /// The ranks of this node and of `other`. `None` if this node does not lead.
+    fn leader_ranks(&self, other: NodeId) -> Option<(Rank, Rank)> {
+        let term = self.term();
+        let sidelines = &term.as_ref()?.sidelines;
+        let rank = |node| sidelines.fitness(node, Instant::now()).leader;
+        Some((rank(self.shared.meta.node()), rank(other)))
     }
 
     pub fn hear_sidelined(&self, sidelined: Option<pb::Sidelined>) {
@@ -236,6 +288,7 @@ impl Control {
         let mut term = self.term();
         if metrics.role != Role::Leader {
             *term = None;
+            self.shared.meta.rank_successors(BTreeMap::new());
             return false;
         }
         if term.as_ref().is_none_or(|term| term.number != metrics.term) {
@@ -334,8 +387,7 @@ impl Control {
         meta.others_led_until(term, timing.drift)
     }
 
-    /// Assigns all channels anew. A node gets none before its first heartbeat to this leader, while it is silent, or
-    /// when it is cordoned or stopping.
+    /// Judges the fitness of all nodes, and assigns all channels anew.
     fn place(&self, term: &mut Term) -> Result<(), StoreError> {
         let meta = &self.shared.meta;
         let placed_at = *meta.channels_changed().borrow();
@@ -348,11 +400,14 @@ impl Control {
             Said {
                 node: it.node,
                 votes: votes(meta, it.node),
+                states: report.map_or(&[NodeState::Starting], |report| &report.states),
                 handicap: report.map_or(pb::Handicap::None, |report| report.handicap),
                 unreachable: report.map_or(&[], |report| &report.unreachable),
             }
         });
         term.sidelines.hear(&said.collect::<Vec<_>>(), now);
+        let rank = |it: &NodeRecord| (it.node, term.sidelines.fitness(it.node, now).leader as u8);
+        meta.rank_successors(nodes.iter().map(rank).collect());
         let mut all = Vec::new();
         let mut unheard = 0;
         for node in &nodes {
@@ -364,17 +419,18 @@ impl Control {
             {
                 continue;
             }
+            let may_own = term.sidelines.fitness(node.node, now).channels > Rank::Unfit;
             match term.reports.get(&node.node).filter(spoke) {
-                Some(report) if !report.draining => all.push(Candidate {
+                Some(report) if may_own => all.push(Candidate {
                     node: node.node,
                     zone: node.zone.clone(),
                     avoid: report.avoid.clone(),
                 }),
-                Some(_) => {}
-                None => unheard += 1,
+                Some(report) if report.draining => {}
+                _ => unheard += 1,
             }
         }
-        // A new leader leaves their share to the nodes that it has not heard yet.
+        // A new leader leaves their share to the nodes that it has not heard yet, or that wait for a probe.
         let early = now.duration_since(term.since) < patience;
         let share_of = |count: usize| {
             if early && unheard > 0 {
@@ -427,6 +483,7 @@ impl Control {
         let meta = &self.shared.meta;
         let node = NodeId(request.node);
         let Some(incarnation) = incarnation(&request.incarnation) else {
+            self.shared.probes.note_probe(node);
             return Ok(Answer::Ended(pb::Ended::default()));
         };
         if !self.leads() {

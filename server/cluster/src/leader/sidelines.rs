@@ -1,4 +1,4 @@
-//! Takes channels away from a node that sends heartbeats but cannot serve them.
+//! Knows the states of the nodes, and takes channels away from one that sends heartbeats but cannot serve them.
 //!
 //! - It loses them only if another node is better. Otherwise it keeps them, and is the last to get more.
 //! - If it does not release them, it gets no lease any more and expires. A stalled replica may not know what it owns.
@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, NodeId};
+use millrace_server_base::lifecycle::fitness::{Fitness, NodeState, Rank};
 use millrace_server_channel::peer::pb::{Handicap, Sidelined};
 use tokio::time::Instant;
 
@@ -27,6 +29,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 pub struct Said<'a> {
     pub node: NodeId,
     pub votes: bool,
+    pub states: &'a [NodeState],
     pub handicap: Handicap,
     pub unreachable: &'a [u64],
 }
@@ -34,6 +37,7 @@ pub struct Said<'a> {
 /// What one leader knows of handicaps.
 #[derive(Default)]
 pub struct Sidelines {
+    said: BTreeMap<NodeId, Vec<NodeState>>,
     present: BTreeMap<NodeId, Handicap>,
     /// Nodes with a handicap that some other node is better than.
     outdone: BTreeSet<NodeId>,
@@ -60,12 +64,15 @@ impl Sidelines {
             let judges = || all.iter().filter(|it| it.votes && it.node != said.node);
             let failed = judges().filter(|it| it.unreachable.contains(&said.node.0));
             match said.handicap {
-                _ if 2 * failed.count() > judges().count() => Some((said.node, Handicap::Unreachable)),
+                _ if 2 * failed.count() > judges().count() && !planted(Bug::UnreachableKeeps) => {
+                    Some((said.node, Handicap::Unreachable))
+                }
                 Handicap::None => None,
                 own => Some((said.node, own)),
             }
         };
         self.present = all.iter().filter_map(handicap).collect();
+        self.said = all.iter().map(|it| (it.node, it.states.to_vec())).collect();
         self.outdone.clear();
         self.holding.clear();
         self.waits.retain(|node, wait| {
@@ -78,6 +85,28 @@ impl Sidelines {
         });
     }
 
+    /// A node that has expired or never registered counts as starting.
+    pub fn states(&self, node: NodeId, now: Instant) -> Vec<NodeState> {
+        let mut states = self.said.get(&node).cloned().unwrap_or(vec![NodeState::Starting]);
+        match self.present.get(&node) {
+            Some(Handicap::Unreachable) => {
+                // The probes have failed. If they do for all nodes, each still serves its own clients.
+                states.retain(|it| *it != NodeState::Unprobed);
+                states.push(NodeState::Unreachable);
+            }
+            Some(Handicap::ReplicaStalled) => states.push(NodeState::ReplicaStalled),
+            Some(Handicap::FlushFailing) => states.push(NodeState::FlushFailing),
+            Some(Handicap::None) | None => {
+                states.extend(self.waits_for(node, now).map(|_| NodeState::Recovering));
+            }
+        }
+        states
+    }
+
+    pub fn fitness(&self, node: NodeId, now: Instant) -> Fitness {
+        Fitness::of(&self.states(node, now))
+    }
+
     /// Removes or demotes candidates for the channels of one class, which are given with their owners.
     pub fn apply(
         &mut self,
@@ -88,13 +117,14 @@ impl Sidelines {
         if channels.is_empty() {
             return;
         }
-        let is_better = |other: &Candidate, than: Handicap| {
+        let rank = |node| self.fitness(node, now).channels;
+        let is_better = |other: &Candidate, node: NodeId, than: Handicap| {
             let waits_for = self.waits_for(other.node, now);
             let may_fail_alike = than == Handicap::FlushFailing && waits_for == Some(than);
-            other.avoid.is_empty() && !self.present.contains_key(&other.node) && !may_fail_alike
+            other.avoid.is_empty() && rank(node).gives_way_to(rank(other.node)) && !may_fail_alike
         };
         let mut outdone = self.present.clone();
-        outdone.retain(|_, handicap| candidates.iter().any(|other| is_better(other, *handicap)));
+        outdone.retain(|node, handicap| candidates.iter().any(|other| is_better(other, *node, *handicap)));
         candidates.retain(|it| !outdone.contains_key(&it.node));
         for (node, handicap) in outdone {
             self.outdone.insert(node);
@@ -104,7 +134,7 @@ impl Sidelines {
             }
         }
         for it in candidates {
-            if self.present.contains_key(&it.node) || self.waits_for(it.node, now).is_some() {
+            if self.fitness(it.node, now).channels < Rank::Fit {
                 it.avoid.extend(channels.iter().map(|(channel, _)| *channel));
             }
         }
@@ -174,6 +204,8 @@ mod tests {
     /// Three voters and one channel, which node 1 has at first.
     struct Cell {
         sidelines: Sidelines,
+        /// What each node knows by itself.
+        states: [&'static [NodeState]; 3],
         owner: u64,
         now: Instant,
     }
@@ -182,6 +214,7 @@ mod tests {
         fn new() -> Self {
             Self {
                 sidelines: Sidelines::default(),
+                states: [&[]; 3],
                 owner: 1,
                 now: Instant::now(),
             }
@@ -193,6 +226,7 @@ mod tests {
             let all = (1..).zip(said).map(|(node, (handicap, unreachable))| Said {
                 node: NodeId(node),
                 votes: true,
+                states: self.states[node as usize - 1],
                 handicap,
                 unreachable,
             });
@@ -225,6 +259,26 @@ mod tests {
             (told.handicap(), told.is_last_resort),
             (Handicap::Unreachable, false)
         );
+    }
+
+    #[test]
+    fn a_node_in_a_crash_loop_comes_after_fit_ones_and_before_unreachable_ones() {
+        let mut cell = Cell::new();
+        cell.states = [&[NodeState::CrashLoop], &[NodeState::CrashLoop], &[]];
+        assert_eq!(cell.step([(FINE, &[]); 3]), 3);
+        assert_eq!(cell.step([(FINE, &[3]), (FINE, &[3]), (FINE, &[])]), 1);
+    }
+
+    #[test]
+    fn an_unprobed_node_is_unfit_until_the_voters_have_given_up_on_it() {
+        let mut cell = Cell::new();
+        cell.states = [&[], &[NodeState::Unprobed], &[]];
+        let mut rank_after = |unreachable: &[u64]| {
+            cell.step([(FINE, unreachable), (FINE, &[]), (FINE, unreachable)]);
+            cell.sidelines.fitness(NodeId(2), cell.now).channels
+        };
+        assert_eq!(rank_after(&[]), Rank::Unfit);
+        assert_eq!(rank_after(&[2]), Rank::LastResort);
     }
 
     #[test]

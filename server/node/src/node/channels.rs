@@ -203,7 +203,8 @@ impl Components<'_> {
         };
         let mut services = PeerService::new(answering, stop.clone())
             .router()
-            .merge(cluster.disk.clone().router());
+            .merge(cluster.disk.clone().router())
+            .merge(member.proxy.router());
         if let Some(pages) = self
             .storage
             .cache

@@ -1,5 +1,6 @@
 //! Whether a node is one of several. Nothing else looks at the configuration for that.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use millrace_server_base::clock::CellClock;
 use millrace_server_base::env::Env;
 use millrace_server_base::space::Space;
 use millrace_server_channel::peer::directory::Peers;
-use millrace_server_cluster::{Cluster, ClusterError};
+use millrace_server_cluster::{Cluster, ClusterError, give_way};
 use millrace_server_segments::cache::zone::ZonePeers;
 use millrace_server_stores::source::Disks;
 use millrace_wal::{LogSettings, ZoneStore};
@@ -25,6 +26,7 @@ use crate::config::{ClusterConfig, ConfigError, NodeConfig, Role};
 use crate::data_dir::DataDir;
 use crate::node::NodeError;
 use crate::node::frontend::{Joining, removed};
+use crate::node::proxy::ProxyService;
 use crate::security;
 
 pub enum Membership {
@@ -41,20 +43,30 @@ pub struct Member {
     pub peers: Peers,
     /// What operators are answered with, beside metadata.
     pub operators: AdminSlot,
+    pub(super) proxy: ProxyService,
 }
 
 impl Membership {
-    /// Opens the metadata in `dir`: the group's, or this node's own. Ways to other nodes end with `stop`.
+    /// Opens the metadata in `dir`: the group's, or this node's own. A member shows itself in `slot`. Ways to other nodes end with `stop`.
     pub async fn open(
         config: &NodeConfig,
         tls: Option<grpc::Tls>,
         env: &Env,
         dir: PathBuf,
+        slot: MemberSlot,
         stop: &CancellationToken,
     ) -> Result<(Meta, Self), NodeError> {
         if let Some(cluster) = config.cluster.clone() {
-            let member =
-                Member::join(cluster, tls, security::configured(config), env.clone(), dir, stop).await?;
+            let member = Member::join(
+                cluster,
+                tls,
+                security::configured(config),
+                env.clone(),
+                dir,
+                slot,
+                stop,
+            )
+            .await?;
             return Ok((member.cluster.meta.clone(), Self::Member(Box::new(member))));
         }
         let options = MetaOptions {
@@ -80,6 +92,23 @@ impl Membership {
         match self {
             Self::Alone | Self::InStore(_) => None,
             Self::Member(member) => Some(member),
+        }
+    }
+
+    /// Runs beside the start. See [`give_way::while_starting`].
+    pub fn give_way(&self) -> impl Future<Output = Infallible> + use<> {
+        let parts = self.member().map(|it| {
+            (
+                it.cluster.meta.clone(),
+                it.peers.clone(),
+                it.cluster.heartbeats.clone(),
+            )
+        });
+        async move {
+            match &parts {
+                Some((meta, peers, heartbeats)) => give_way::while_starting(meta, peers, heartbeats).await,
+                None => std::future::pending().await,
+            }
         }
     }
 
@@ -144,9 +173,10 @@ impl Member {
         security: Security,
         env: Env,
         dir: PathBuf,
+        slot: MemberSlot,
         stop: &CancellationToken,
     ) -> Result<Self, NodeError> {
-        let (slot, operators) = (MemberSlot::default(), AdminSlot::default());
+        let operators = AdminSlot::default();
         let service = AdminService {
             cluster: config.name.clone(),
             security,
@@ -177,6 +207,7 @@ impl Member {
             peers: cluster.peers(stop.clone())?,
             cluster,
             operators,
+            proxy: ProxyService::default(),
         })
     }
 }

@@ -8,12 +8,14 @@ pub(crate) mod certificates;
 mod channels;
 mod check;
 mod context;
+mod crashes;
 mod frontend;
 pub mod in_store;
 pub mod init_file;
 mod membership;
 mod monitoring;
 mod port;
+mod proxy;
 pub mod recover;
 mod routes;
 mod shared_settings;
@@ -34,7 +36,7 @@ use futures::future::BoxFuture;
 use millrace_api::id::ChannelId;
 use millrace_metadata::version::TooNew;
 use millrace_raft::error::MetaError;
-use millrace_raft::group::Meta;
+use millrace_raft::group::{MemberSlot, Meta};
 use millrace_server_backup::Backups;
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
@@ -72,6 +74,7 @@ pub(crate) use self::context::NodeContext;
 use self::init_file::{Declaration, InitError, Pending};
 use self::membership::Membership;
 use self::port::Port;
+use self::proxy::Proxy;
 use self::storage::Storage;
 use self::upkeep::MeteredTasks;
 use self::version::OldMember;
@@ -161,7 +164,7 @@ pub enum Ended {
 
 /// A node that serves.
 pub struct Node {
-    _data_dir: Option<DataDir>,
+    data_dir: Option<DataDir>,
     config: NodeConfig,
     meta: Meta,
     channels: Channels,
@@ -229,6 +232,32 @@ impl Node {
         };
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;
         let http = port.http.clone();
+        let crashes = data_dir.as_ref().map(DataDir::crashes);
+        if let Some(found) = crashes
+            .as_ref()
+            .and_then(|file| crashes::note_start(file, env.now_ms()))
+        {
+            port.lifecycle.set_crash_loop(found);
+        }
+        // Requests that were passed on to another node get the time of any stop.
+        let stop_timeout = config
+            .cluster
+            .as_ref()
+            .map_or(REFUSAL_TIME, |_| config.stop_timeout);
+        let slot = MemberSlot::default();
+        let proxy = config.cluster.is_some().then(|| Proxy {
+            slot: slot.clone(),
+            tls: certificates.cluster.clone(),
+            env: env.clone(),
+            needs_tokens: config.auth.requires_tokens(),
+            clients_use_tls: certificates.clients.is_some(),
+        });
+        let pass_requests_on = async {
+            if let Some(proxy) = proxy {
+                interrupt.run_until_cancelled(proxy.run(&http)).await;
+            }
+            std::future::pending().await
+        };
         let files = Files {
             data_dir,
             certificates,
@@ -238,16 +267,20 @@ impl Node {
         // Held requests get their refusals also while the start waits for a store.
         let refuse_when_interrupted = async {
             interrupt.cancelled().await;
-            http.stop(REFUSAL_TIME).await;
+            http.stop(stop_timeout).await;
             std::future::pending().await
         };
         let started = tokio::select! {
             biased;
-            started = Box::pin(Self::start_behind(port, files, config, env, &interrupt)) => started,
+            started = Box::pin(Self::start_behind(port, files, slot, config, env, &interrupt)) => started,
+            never = pass_requests_on => never,
             never = refuse_when_interrupted => never,
         };
         if started.is_err() {
-            http.stop(REFUSAL_TIME).await;
+            if let Some(file) = &crashes {
+                crashes::note_stop(file);
+            }
+            http.stop(stop_timeout).await;
         }
         started
     }
@@ -261,6 +294,7 @@ impl Node {
             declaration,
             init_text,
         }: Files,
+        slot: MemberSlot,
         mut config: NodeConfig,
         env: Env,
         interrupt: &CancellationToken,
@@ -282,7 +316,7 @@ impl Node {
                     _ => data_dir.metadata(),
                 };
                 let tls = certificates.cluster.clone();
-                let opened = Membership::open(&config, tls, &env, metadata_dir, &serving);
+                let opened = Membership::open(&config, tls, &env, metadata_dir, slot, &serving);
                 interrupt
                     .run_until_cancelled(opened)
                     .await
@@ -332,10 +366,11 @@ impl Node {
             traffic: port.traffic,
             owning: owning.clone(),
         };
-        let mut unused_run = None;
+        let (mut unused_run, give_way) = (None, membership.give_way());
         let mut started = tokio::select! {
             biased;
             started = Self::start_on(data_dir, context, membership, monitor, port.http, declaration, &mut unused_run) => started,
+            never = give_way => match never {},
             why = old_member => Err(NodeError::OldMember(why)),
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
@@ -454,6 +489,21 @@ impl Node {
         let routes = node.routes(&membership, auth.clone(), registry);
         let socket = access::listen_for_owner(&context, data_dir.as_ref(), routes.owner).await;
         http.switch_to(routes.public, Some(routes.shortcut));
+        // A standalone node's clients have nowhere else to go.
+        if let Some(member) = membership.member() {
+            let serves_others = member
+                .proxy
+                .serve_with(&http, auth.clone(), context.lifecycle.clone());
+            let shed = port::shed_clients(
+                Arc::downgrade(&http),
+                context.lifecycle.clone(),
+                context.clusters.clone(),
+            );
+            tasks.spawn("client-port", Phase::Last, async move |_| {
+                let _serves_others = serves_others;
+                shed.await;
+            });
+        }
 
         // Background work.
         node.keep_account(auth);
@@ -466,7 +516,7 @@ impl Node {
             .map_or("none".to_owned(), millrace_server_stores::redacted);
         tracing::info!(http = %http.local_addr(), store, "serving");
         Ok(Self {
-            _data_dir: data_dir,
+            data_dir,
             frontend: node.frontend,
             express: node.stores.express,
             claims: node.storage.claims,
@@ -561,6 +611,9 @@ impl Node {
                 }
                 tracing::info!("stopping: refusing new connections and finishing accepted requests");
                 let clients_timeout = self.config.stop_timeout;
+                if let Some(dir) = &self.data_dir {
+                    crashes::note_stop(&dir.crashes());
+                }
                 self.end(clients_timeout).await;
                 tracing::info!("stopped");
                 Ended::Stopped

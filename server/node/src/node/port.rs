@@ -1,7 +1,7 @@
 //! Opens the HTTP port at the beginning of the start, so that probes can tell a node that waits from a dead one.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use millrace_server_base::env::Env;
@@ -9,6 +9,7 @@ use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::tls::Tls;
 use millrace_server_protocols::listener::{Hold, Server};
 use millrace_server_protocols::router;
+use millrace_server_service::clusters::Clusters;
 use millrace_server_service::traffic::Traffic;
 use millrace_server_service::traffic::access_log::AccessLog;
 use tokio::time::{Instant, sleep};
@@ -22,6 +23,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Requests wait for the node during this first part of its start. Proxies wait for a response for 30 to 60 seconds, and
 /// after a longer start clients do better with another node.
 const HOLD_TIME: Duration = Duration::from_secs(15);
+/// How long a node that is not ready keeps a connection. The load balancer may not have noticed yet, or have no other node.
+const UNREADY_CONNECTION_TIME: Duration = Duration::from_secs(5);
+const UNREADY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The HTTP port of a node that is starting.
 pub(super) struct Port {
@@ -67,6 +71,27 @@ impl Port {
             lifecycle,
             traffic,
         })
+    }
+}
+
+/// Makes clients reconnect while `/readyz` fails. A load balancer sends only new connections and requests elsewhere.
+pub(super) async fn shed_clients(http: Weak<Server>, lifecycle: Lifecycle, clusters: Arc<Clusters>) {
+    let (mut since, mut times_ended) = (None, 0);
+    loop {
+        sleep(UNREADY_CHECK_INTERVAL).await;
+        let Some(http) = http.upgrade().filter(|_| lifecycle.is_unfit_for_clients()) else {
+            (since, times_ended) = (None, 0);
+            continue;
+        };
+        http.close_connections(UNREADY_CONNECTION_TIME);
+        // At once, and again when the load balancer has noticed. Clients that are still here then have no other node, and
+        // each further end would cost them a retry.
+        if times_ended < 2
+            && since.get_or_insert_with(Instant::now).elapsed() >= UNREADY_CONNECTION_TIME * times_ended
+        {
+            times_ended += 1;
+            clusters.end_sessions();
+        }
     }
 }
 

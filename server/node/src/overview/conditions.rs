@@ -85,7 +85,10 @@ fn remedy(name: &str) -> &'static str {
         }
         "removed" => "Stop the node. Do not reuse its ID or its data directory.",
         "left_behind" => "Upgrade this node to the release that the others run.",
-        "unreachable" => {
+        "crash_loop" => {
+            "Find the cause in the node's log, or in the kernel's if it ran out of memory. Then restart it."
+        }
+        "unreachable" | "forward_blocked" => {
             "Check the node's `forward-advertise`, and that the firewall lets other nodes reach it."
         }
         "replica_stalled" => {
@@ -139,7 +142,7 @@ fn remedy(name: &str) -> &'static str {
         "limits_invalid" => "Correct the limits file before the node's next start.",
         "limits_differ" => "Give every node the same limits file.",
         "erasure_overdue" => "Remove the obstacle, then run `millrace storage erase`.",
-        "settings_differ" => "Give every voter the same settings, and restart those that change.",
+        "settings_differ" => "Give the nodes the same settings, and restart those that change.",
         "security_differs" => {
             "Compare the settings with `millrace cluster security`, and correct the node's."
         }

@@ -26,7 +26,6 @@ use millrace_api::json::Lease;
 use millrace_api::limits::CLAIM_STOP_GRACE;
 use millrace_api::name::BasinName;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::memory::extra_head_bytes;
 use millrace_server_service::access::{Access, Entrance, Work};
 use millrace_server_service::clusters::{CREDENTIAL, Lane, Peer, Unsent};
 use millrace_server_service::context::RequestContext;
@@ -47,8 +46,6 @@ const IS_GZIP: HeaderName = HeaderName::from_static("millrace-gzip");
 const UNRESPONSIVE: &str = "it does not respond";
 /// A read that is lost after this time was waiting for records.
 const LONG_WAIT: Duration = Duration::from_secs(1);
-/// The state of one forwarded request.
-const REQUEST_BYTES: usize = 16 << 10;
 /// These concern only the client's connection, or the CORS policy of the node that it reached.
 const DROPPED_HEADERS: [&str; 10] = [
     "connection",
@@ -353,10 +350,6 @@ async fn send_once(
 
     pool.forwarded.inc();
     let opened = async {
-        let lease = pool
-            .budget
-            .of(payer)
-            .lease_now(REQUEST_BYTES + extra_head_bytes(head.uri(), head.headers()))?;
         let opened = if pool.is_unresponsive() {
             Err(Unsent::Unreachable(UNRESPONSIVE.into()))
         } else {
@@ -372,9 +365,9 @@ async fn send_once(
                 ),
             ),
         };
-        Ok::<_, ServiceError>((opened.map_err(failed)?, lease))
+        opened.map_err(failed)
     };
-    let (request, lease) = opened.await.inspect_err(|_| {
+    let request = opened.await.inspect_err(|_| {
         pool.failures.inc();
     })?;
     let relay = Relay {
@@ -384,7 +377,6 @@ async fn send_once(
         location: peer.location,
         class,
         target,
-        _lease: lease,
     };
     Ok(relay.start(request, upload).await)
 }

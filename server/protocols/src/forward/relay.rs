@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures::{FutureExt, TryFutureExt, stream};
 use h2::{RecvStream, SendStream};
 use http_body::Frame;
@@ -23,7 +23,7 @@ use http_body_util::StreamBody;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::LocationName;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::memory::{Budget, Held, Lease};
+use millrace_server_base::memory::{Budget, Held};
 use millrace_server_base::rpc::error::status;
 use millrace_server_service::access::{Access, Entrance, Permission, Work};
 use millrace_server_service::clusters::{OpenRequest, Pool, ResponseBuffer, SEND_BUFFER_BYTES, Stream};
@@ -46,6 +46,8 @@ const REVOCATION_GRACE: Duration = Duration::from_secs(2);
 const READ_REVOCATION_GRACE: Duration = Duration::from_millis(500);
 /// A response of at most this length is part of its request's state.
 const UNCOUNTED_BYTES_MAX: usize = 2048;
+/// The window reopens in steps of at most this, so that the other cluster and its proxies see a slow reader's progress.
+const FRAME_BYTES_MAX: usize = 64 << 10;
 
 type Output = mpsc::Sender<Result<Frame<Bytes>, ServiceError>>;
 /// The response's head, and whether it has no body.
@@ -60,7 +62,6 @@ pub(super) struct Relay {
     pub location: LocationName,
     pub class: RequestClass,
     pub target: Target,
-    pub _lease: Lease,
 }
 
 /// The part of a response that the client has not taken yet.
@@ -79,10 +80,17 @@ impl Unsent {
             .saturating_sub(self.boundary.as_ref().map_or(0, Boundary::withheld))
     }
 
-    fn take(&mut self) -> Frame<Bytes> {
-        let withheld = BytesMut::from(&self.bytes[self.ready()..]);
-        self.bytes.truncate(self.ready());
-        let bytes = std::mem::replace(&mut self.bytes, withheld).freeze();
+    fn take(&mut self, len: usize) -> Frame<Bytes> {
+        // Copies the smaller part, so that neither keeps the other's memory.
+        let bytes = if 2 * len < self.bytes.len() {
+            let part = Bytes::copy_from_slice(&self.bytes[..len]);
+            self.bytes.advance(len);
+            part
+        } else {
+            let rest = BytesMut::from(&self.bytes[len..]);
+            self.bytes.truncate(len);
+            std::mem::replace(&mut self.bytes, rest).freeze()
+        };
         Frame::data(match &self.buffer {
             Some(buffer) => buffer.until_sent(bytes),
             None => bytes,
@@ -170,7 +178,7 @@ impl Relay {
             _ => {}
         }
         if unsent.ready() > 0 {
-            let _ = output.send(Ok(unsent.take())).await;
+            let _ = output.send(Ok(unsent.take(unsent.ready()))).await;
         }
         let last = match ended {
             Ok(None) => return,
@@ -434,9 +442,10 @@ impl Relay {
                     unsent.bytes.extend_from_slice(&data[..len]);
                 }
                 Ok(room) = output.reserve(), if unsent.ready() > 0 => {
+                    let len = unsent.ready().min(FRAME_BYTES_MAX);
                     // It fails only on a closed stream, which the next read reports.
-                    let _ = body.flow_control().release_capacity(unsent.ready());
-                    room.send(Ok(unsent.take()));
+                    let _ = body.flow_control().release_capacity(len);
+                    room.send(Ok(unsent.take(len)));
                 }
             }
         }

@@ -24,6 +24,7 @@ mod observe;
 mod peer;
 mod places;
 mod probe;
+pub mod proxy;
 mod reset;
 mod routes;
 mod sniff;
@@ -36,14 +37,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::Request;
+use axum::response::Response;
 use axum::{BoxError, Router};
+use futures::FutureExt;
 use millrace_relay::rare;
 use millrace_server_base::config::ConnectionLimits;
 use millrace_server_base::env::{BoxedIo, Listener};
 use millrace_server_base::memory::{Budget, Client};
 use millrace_server_base::metrics::Registry;
 use millrace_server_base::tls::Tls;
-use millrace_server_service::traffic::Traffic;
+use millrace_server_service::access::ConnectionUser;
+use millrace_server_service::context::RequestContext;
+use millrace_server_service::traffic::{Exchange, Traffic};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -52,6 +58,7 @@ use self::cut_log::CutLog;
 use self::long_head::HeadLimited;
 use self::peer::Peer;
 use self::places::Places;
+use self::proxy::Upstream;
 use self::reset::ResetOnCut;
 pub use self::routes::Hold;
 use self::routes::Routes;
@@ -60,6 +67,7 @@ use self::split_head::SplitHeadLimited;
 use self::stall::Impatient;
 use crate::class::LAST_CALL;
 use crate::http::Shortcut;
+use crate::router;
 
 /// Time for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,6 +142,30 @@ impl Server {
     /// is called twice.
     pub fn switch_to(&self, router: Router, shortcut: Option<Shortcut>) {
         self.routes.replace(router, shortcut);
+    }
+
+    /// Until [`Self::switch_to`], passes requests on to another node instead of holding or refusing them.
+    pub fn set_upstream(&self, upstream: Option<Arc<dyn Upstream>>) {
+        self.routes.set_upstream(upstream);
+    }
+
+    /// Serves a request that a starting node has passed on, and counted. `None` if the
+    /// request is malformed.
+    pub fn serve_proxied(
+        &self,
+        wrapped: Request,
+        proxy: ConnectionUser,
+    ) -> Option<impl Future<Output = Response> + use<>> {
+        let (mut request, client) = proxy::unwrap(wrapped)?;
+        let ctx = RequestContext::new(client, proxy, Exchange::default());
+        request.extensions_mut().insert(ctx);
+        let class = router::classify(&request);
+        Some(self.routes.call(request, class).map(proxy::mark))
+    }
+
+    /// Has each connection of at least this age finish its requests and end.
+    pub fn close_connections(&self, age: Duration) {
+        self.places.close(age);
     }
 
     /// Adds the metrics of its connections.

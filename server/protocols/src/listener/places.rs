@@ -17,6 +17,7 @@ use millrace_server_service::access::User;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::eviction::{Candidate, choose};
 use super::peer::Peer;
@@ -119,6 +120,15 @@ impl Places {
             number,
             _permit: permit,
         }
+    }
+
+    pub(super) fn close(&self, age: Duration) {
+        let open = self.open.lock();
+        let old = open.entries.values().filter(|it| it.accepted.elapsed() >= age);
+        let signals = Vec::from_iter(old.map(|it| it.peer.closing.clone()));
+        // The connections need the lock to end.
+        drop(open);
+        signals.iter().for_each(CancellationToken::cancel);
     }
 
     /// Evicts connections whenever there are too many. Never returns.

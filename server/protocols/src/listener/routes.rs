@@ -1,4 +1,5 @@
 //! The router of a port. It can be replaced once, also for the connections that are open, and requests can wait for that.
+//! They go to another node instead as soon as there is an upstream.
 //!
 //! A change whose client leaves while it waits is not applied, because that client may have sent it again. In HTTP/2, the
 //! reset of its stream drops it.
@@ -13,42 +14,65 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use http::HeaderMap;
+use http::{HeaderMap, Method};
 use http_body_util::BodyExt;
 use millrace_server_base::memory::{Budget, Lease, extra_head_bytes};
 use millrace_server_service::context::RequestContext;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tower::Service;
 
+use super::proxy::{self, Undelivered, Upstream};
 use crate::class::{Kind, RequestClass};
 use crate::http::Shortcut;
+use crate::router;
 use crate::web::client_close::ClientClose;
 
 /// The state of a request that waits, without its body.
 const HELD_REQUEST_BYTES: usize = 8 << 10;
+/// How long a request waits for the next upstream after one is lost, or for the memory to send its body there.
+const UPSTREAM_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Lets requests wait for the second router. The first one answers health checks, and what cannot wait any longer.
 pub struct Hold {
-    until: Instant,
+    until: Mutex<Instant>,
     /// Each address has a share.
     memory: Budget,
     ended: CancellationToken,
+    upstream: watch::Sender<Option<Arc<dyn Upstream>>>,
 }
 
 impl Hold {
     /// The time counts from now, for all requests.
     pub fn new(time: Duration, bytes: usize) -> Self {
         Self {
-            until: Instant::now() + time,
-            memory: Budget::new("held requests", bytes, Duration::ZERO),
+            until: Mutex::new(Instant::now() + time),
+            memory: Budget::new("held requests", bytes, UPSTREAM_PATIENCE),
             ended: CancellationToken::new(),
+            upstream: watch::Sender::new(None),
         }
+    }
+
+    /// Resolves when a request is to wait no longer.
+    fn end(&self) -> impl Future + Send + use<> {
+        let (ended, mut upstream) = (self.ended.clone(), self.upstream.subscribe());
+        timeout_at(*self.until.lock(), async move {
+            let has_upstream =
+                async { while upstream.borrow_and_update().is_none() && upstream.changed().await.is_ok() {} };
+            ended.run_until_cancelled(has_upstream).await;
+        })
+    }
+
+    fn upstream_for(&self, request: &Request, class: RequestClass) -> Option<Arc<dyn Upstream>> {
+        let is_passed_on = class.kind != Kind::Probe && request.method() != Method::CONNECT;
+        self.upstream.borrow().clone().filter(|_| is_passed_on)
     }
 
     fn admit(&self, request: &Request, class: RequestClass) -> Option<Lease> {
         // Two clusters that start together would wait for each other's calls.
-        if class.kind == Kind::Probe {
+        if class.kind == Kind::Probe || self.upstream.borrow().is_some() {
             return None;
         }
         let bytes = HELD_REQUEST_BYTES + extra_head_bytes(request.uri(), request.headers());
@@ -76,10 +100,19 @@ impl Routes {
         let is_first = self.0.second.set((second, shortcut)).is_ok();
         assert!(is_first, "the router is replaced once");
         self.end_hold();
+        self.set_upstream(None);
     }
 
     pub(super) fn end_hold(&self) {
         self.0.hold.as_ref().inspect(|it| it.ended.cancel());
+    }
+
+    pub(super) fn set_upstream(&self, upstream: Option<Arc<dyn Upstream>>) {
+        let Some(hold) = &self.0.hold else { return };
+        if hold.upstream.send_replace(upstream).is_some() {
+            let mut until = hold.until.lock();
+            *until = (*until).max(Instant::now() + UPSTREAM_PATIENCE);
+        }
     }
 
     pub(super) fn is_holding(&self) -> bool {
@@ -97,10 +130,7 @@ impl Routes {
         let Some((hold, lease)) = hold.and_then(|it| Some((it, it.admit(&request, class)?))) else {
             return self.call_now(request, class);
         };
-        let (routes, ended) = (
-            self.clone(),
-            timeout_at(hold.until, hold.ended.clone().cancelled_owned()),
-        );
+        let (routes, ended) = (self.clone(), hold.end());
         let close = request.extensions().get::<ClientClose>().cloned();
         Box::pin(async move {
             let Some(close) = close.filter(|_| !request.method().is_safe()) else {
@@ -120,7 +150,15 @@ impl Routes {
     fn call_now(&self, mut request: Request, mut class: RequestClass) -> BoxFuture<'static, Response> {
         let (router, shortcut) = match self.0.second.get() {
             Some((router, shortcut)) => (router, shortcut.as_ref()),
-            None => (&self.0.first, None),
+            None => match self
+                .0
+                .hold
+                .as_ref()
+                .and_then(|it| it.upstream_for(&request, class))
+            {
+                Some(upstream) => return Box::pin(self.clone().pass_on(upstream, request, class)),
+                None => (&self.0.first, None),
+            },
         };
         let taken = shortcut.and_then(|it| it.take(&mut request, &mut class));
         taken.unwrap_or_else(|| {
@@ -128,6 +166,34 @@ impl Routes {
             request.extensions_mut().insert(class);
             route(router, request)
         })
+    }
+
+    async fn pass_on(self, upstream: Arc<dyn Upstream>, request: Request, class: RequestClass) -> Response {
+        let (parts, body) = request.into_parts();
+        let sent = async {
+            let (ctx, hold) = (RequestContext::of(&parts.extensions), self.0.hold.as_ref());
+            let (client, hold) = ctx.address().zip(hold).ok_or(Undelivered::NotSent)?;
+            // No budget of the other node counts a body that waits in its connection.
+            let length = body.size_hint().upper().and_then(|it| usize::try_from(it).ok());
+            let unread = length.unwrap_or(usize::MAX).min(upstream.upload_window());
+            let mut lease = hold.memory.of(ctx.client()).lease();
+            if !body.is_end_stream() {
+                lease
+                    .grow_in_time(unread)
+                    .await
+                    .map_err(|_| Undelivered::NotSent)?;
+            }
+            let response = proxy::send(&*upstream, Request::from_parts(parts.clone(), body), client).await?;
+            Ok(response.map(|body| proxy::paced(body, lease)))
+        }
+        .await;
+        match sent {
+            Ok(response) => response,
+            Err(Undelivered::Lost(why)) if !class.kind.is_repeatable() => {
+                router::interrupted(&parts.headers, &why)
+            }
+            Err(_) => route(&self.0.first, Request::from_parts(parts, Body::empty())).await,
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use tower::layer::layer_fn;
 use tower::util::{MapRequestLayer, MapResponseLayer, option_layer};
 
 pub use self::cache::of_cache;
+pub(crate) use self::starting::interrupted;
 pub use self::starting::starting;
 use crate::class::{Kind, RequestClass};
 use crate::grpc;

@@ -8,7 +8,7 @@ use axum::routing::get;
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::rpc::error::not_applied;
+use millrace_server_base::rpc::error::{not_applied, status};
 use millrace_server_base::rpc::reply::Refusal;
 use millrace_server_service::auth::Auth;
 use tower::util::MapResponseLayer;
@@ -34,6 +34,19 @@ pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
         None => router,
     };
     router.merge(grpc::health_router(lifecycle))
+}
+
+/// For a request that was passed on to another node, which may have applied it.
+pub(crate) fn interrupted(headers: &HeaderMap, why: &str) -> Response {
+    let why = format!(
+        "this node is starting, and lost the node that it passed the request to ({why}); the request may have been applied"
+    );
+    let error = ServiceError::new(ErrorCode::Other, why);
+    if media::is_grpc(headers) {
+        Refusal::from(status(&error)).into_response()
+    } else {
+        Failure::from(error).into_response()
+    }
 }
 
 /// Tells a client of any protocol that nothing was applied, so that it may try elsewhere.

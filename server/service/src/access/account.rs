@@ -116,7 +116,8 @@ impl Access {
                 .filter(|_| basin.is_some() && operation.is_on_stream());
             caller.may_somewhere(*operation, basin)
                 && stream.is_none_or(|it| caller.may(*operation, basin, Some(it), None).is_ok())
-                && self.leave_audit_alone(*operation, basin).is_ok()
+                && (basin.is_none_or(|it| !self.is_audit_basin(it))
+                    || self.may_in_audit_basin(*operation).is_ok())
         };
         Ok(Operation::ALL.iter().copied().filter(is_allowed).collect())
     }

@@ -84,7 +84,7 @@ impl Entrance {
             let admitted = clusters.admit(has_token);
             ctx.membership = Some(admitted.or_else(|why| is_exempt().then(EndSignal::default).ok_or(why))?);
         }
-        if let Some(connection) = ctx.connection.take() {
+        if let Some(connection) = ctx.connection.take_if(|it| it.proxy_ends().is_none()) {
             connection.set(caller.token_id().cloned().map_or(User::Anybody, User::Token));
         }
         if let Some(token) = caller.token_id() {

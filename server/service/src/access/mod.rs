@@ -87,7 +87,7 @@ impl Access {
     pub async fn stopping(&self, work: Work) {
         match work {
             Work::LongPoll => self.frontend.wait_ended(&self.ctx).await,
-            Work::Session => self.frontend.lifecycle().drained().await,
+            Work::Session => self.frontend.session_ended(&self.ctx).await,
             Work::Request => self.frontend.lifecycle().refusing().await,
         }
     }
@@ -99,6 +99,12 @@ impl Access {
             Permission::Token => self.ctx.caller.ending().or_at(self.link_deadline),
             Permission::Membership => self.ctx.membership.iter().fold(Ending::never(), Ending::or),
         }
+    }
+
+    /// For a session that waits at the tail without watching [`Self::stopping`].
+    pub fn follower_ending(&self) -> Ending {
+        let proxy = self.ctx.connection.as_ref().and_then(ConnectionUser::proxy_ends);
+        proxy.into_iter().fold(self.ending(Permission::Any), Ending::or)
     }
 
     /// Resolves at the first of [`Self::stopping`] and [`Self::ending`], with the error for the client. Cancel safe.
@@ -162,21 +168,26 @@ impl Access {
 
     /// The audit is read by operators alone, and changed by nobody but the nodes.
     fn leave_audit_alone(&self, operation: Operation, basin: Option<&BasinName>) -> Result<(), ServiceError> {
-        let denied = |why: &str| Err(ServiceError::new(ErrorCode::PermissionDenied, why));
         match basin {
-            Some(basin) if !self.frontend.audit().is_in(basin) => Ok(()),
-            None => Ok(()),
-            Some(_) if !self.ctx.caller.is_operator() => denied("only operators can access the audit basin"),
-            Some(_) if operation.right() == Right::Write => {
-                denied("the audit basin is read-only; to change its retention, set audit-retention")
-                    .map_err(|error| error.with_reason(ErrorReason::AuditReadOnly))
-            }
-            Some(_) => Ok(()),
+            Some(basin) if self.frontend.audit().is_in(basin) => self.may_in_audit_basin(operation),
+            _ => Ok(()),
         }
     }
 
-    /// Whether lists leave the basin out.
-    fn is_hidden(&self, basin: &str) -> bool {
+    fn may_in_audit_basin(&self, operation: Operation) -> Result<(), ServiceError> {
+        let denied = |why: &str| Err(ServiceError::new(ErrorCode::PermissionDenied, why));
+        if !self.ctx.caller.is_operator() {
+            denied("only operators can access the audit basin")
+        } else if operation.right() == Right::Write {
+            denied("the audit basin is read-only; to change its retention, set audit-retention")
+                .map_err(|error| error.with_reason(ErrorReason::AuditReadOnly))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether it is the audit basin of any location.
+    fn is_audit_basin(&self, basin: &str) -> bool {
         let is_audit = |account: Arc<Account>| {
             account
                 .roster
@@ -184,15 +195,19 @@ impl Access {
                 .iter()
                 .any(|it| it.audit.as_deref() == Some(basin))
         };
-        !self.ctx.caller.is_operator()
-            && (self.frontend.audit().is_in(basin)
-                || self
-                    .frontend
-                    .clusters
-                    .account()
-                    .ok()
-                    .flatten()
-                    .is_some_and(is_audit))
+        self.frontend.audit().is_in(basin)
+            || self
+                .frontend
+                .clusters
+                .account()
+                .ok()
+                .flatten()
+                .is_some_and(is_audit)
+    }
+
+    /// Whether lists leave the basin out.
+    fn is_hidden(&self, basin: &str) -> bool {
+        !self.ctx.caller.is_operator() && self.is_audit_basin(basin)
     }
 
     fn audit_refusal(&self, operation: Operation, subject: impl FnOnce() -> Subject, error: &ServiceError) {

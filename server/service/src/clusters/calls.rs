@@ -305,7 +305,6 @@ impl Clusters {
         };
         let pool = self.pool(peer);
         let reply = exchange(&pool, peer, call, limit).await;
-        let reply = reply.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         match reply.map_err(|why| unavailable(format!("cannot reach location {}: {why}", peer.location)))? {
             Err(PeerError::Rejected(why)) => {
                 // The name may have moved, and another cluster have got its address.
@@ -322,8 +321,13 @@ impl Clusters {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// A failure retires the connection, which may lead to a dead node or to the name's former address.
-async fn exchange(pool: &Pool, peer: &Peer, call: &PeerCall, limit: Duration) -> Result<Vec<u8>, Failure> {
+/// A failure retires the connection, which may lead to a node that is dead or cut off, or to the name's former address.
+async fn exchange<T: DeserializeOwned>(
+    pool: &Pool,
+    peer: &Peer,
+    call: &PeerCall,
+    limit: Duration,
+) -> Result<Result<T, PeerError>, Failure> {
     let head = Request::post(PEER_PATH)
         .header(CREDENTIAL, peer.credential.header())
         .header(header::CONTENT_TYPE, "application/json");
@@ -335,9 +339,16 @@ async fn exchange(pool: &Pool, peer: &Peer, call: &PeerCall, limit: Duration) ->
     // An early response explains a failure to send.
     let _ = request.body.send_data(serde_json::to_vec(call)?.into(), true);
     let reply = timeout_at(deadline, receive(&mut request)).await;
+    let reply = reply.unwrap_or_else(|_| Err(late()));
+    let reply = reply.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    let has_failed = match &reply {
+        Ok(Err(PeerError::Failed { code, .. })) => code == ErrorCode::Unavailable.as_str(),
+        other => other.is_err(),
+    };
+    if has_failed {
+        pool.retire(&request.stream);
+    }
     reply
-        .unwrap_or_else(|_| Err(late()))
-        .inspect_err(|_| pool.retire(&request.stream))
 }
 
 async fn receive(request: &mut OpenRequest) -> Result<Vec<u8>, Failure> {

@@ -74,7 +74,7 @@ impl Clusters {
         metrics.counters("location_failures", help, |it| {
             it.samples(|pool| pool.failures.get())
         });
-        let help = "Memory held by the requests that are being forwarded to a location";
+        let help = "Memory held by request bodies that are being forwarded to a location";
         metrics.gauges("location_memory_bytes", help, |it| {
             it.samples(|pool| pool.budget.used() as u64)
         });

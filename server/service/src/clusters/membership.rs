@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use millrace_api::error::ErrorCode;
 use millrace_metadata::record::account::{Account, Standing};
 use millrace_server_base::error::ServiceError;
 use tokio::time::sleep;
@@ -106,6 +107,16 @@ impl Clusters {
         // Taken first, so that a change after the check ends this very signal.
         let signal = EndSignal::clone(&self.sessions[usize::from(has_token)].load());
         self.may_serve(has_token).map(|()| signal)
+    }
+
+    /// Ends the open sessions and waits of all clients as a stop would, so that they reconnect.
+    pub fn end_sessions(&self) {
+        for sessions in &self.sessions {
+            sessions.swap(Arc::default()).end(ServiceError::new(
+                ErrorCode::ServerDraining,
+                "this node cannot serve; use another node",
+            ));
+        }
     }
 
     /// Never returns.

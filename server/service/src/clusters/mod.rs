@@ -265,7 +265,7 @@ impl Clusters {
             .flatten()
             .map_or(0, |it| it.roster.clusters.len());
         // A slow cluster must leave memory for the requests to the others.
-        let share = self.memory.requests.max(self.memory.open.unwrap_or(0)) / clusters.max(2);
+        let share = self.memory.requests / clusters.max(2);
         let dialer = Dialer {
             url: url.to_owned(),
             env: self.env.clone(),

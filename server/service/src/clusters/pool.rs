@@ -27,7 +27,7 @@ pub struct Pool {
     /// Counts the connections for clients to all clusters.
     connections: Budget,
     pub(super) probe: Probe,
-    /// Memory for the requests that are forwarded to this cluster.
+    /// Memory for the request bodies that wait to be sent to this cluster.
     pub budget: Budget,
     pub forwarded: Counter,
     pub failures: Counter,

@@ -209,7 +209,22 @@ impl Frontend {
     /// Resolves when this request must stop waiting for new records. Cancel safe.
     pub(crate) async fn wait_ended(&self, ctx: &RequestContext) {
         if !ctx.must_not_wait {
-            self.drained().await;
+            self.session_ended(ctx).await;
+        }
+    }
+
+    /// Resolves when draining begins, or when the start of the node that has passed the request on is over. Cancel safe.
+    pub(crate) async fn session_ended(&self, ctx: &RequestContext) {
+        match ctx.connection.as_ref().and_then(|it| it.proxy_ends()) {
+            None => self.lifecycle.drained().await,
+            // Boxed, so that other sessions have no room for it.
+            Some(ends) => {
+                Box::pin(futures::future::select(
+                    ends.ending(),
+                    Box::pin(self.lifecycle.drained()),
+                ))
+                .await;
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use futures::FutureExt;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output, Source};
 
-use crate::access::{Access, Permission, Work};
+use crate::access::{Access, Work};
 use crate::auth::Ending;
 use crate::operations::types::{ReadEvent, RecordBatch};
 use crate::operations::{Form, ReadSession, Rendering, SharedBatch};
@@ -52,7 +52,7 @@ pub async fn run<E: Encode + 'static>(
         session,
         encoder,
         chunks: VecDeque::new(),
-        ending: frontend.ending(Permission::Any),
+        ending: frontend.follower_ending(),
     });
     let mut drained = pin!(frontend.stopping(Work::Session));
     loop {

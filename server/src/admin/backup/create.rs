@@ -35,6 +35,7 @@ pub async fn run(url: &str, args: &ReachArgs, env: Env) -> anyhow::Result<()> {
     let reach = args.resolve(args.settings()?, scope)?;
     let client = args.client_for(reach.clone(), env, NO_TIMEOUT)?;
     let first = client.first().await?;
+    crate::admin::reach::note_location(client.location_note());
     if is_directory && reach.nodes.len() > 1 {
         console.note(&format!(
             "warning: the directory is on {first}, the first node that answered; choose one with --node"

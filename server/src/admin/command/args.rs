@@ -26,10 +26,14 @@ pub enum ClusterCommand {
     /// Print a one-line health summary, with the reasons if the cluster is unhealthy
     ///
     /// Exits with status 1 if the cluster is unhealthy: there is no leader; a member is unreachable, starting
-    /// or stopping; a node is silent or expired; a channel has no owner or is still recovering; or a store is
-    /// lost, full or incomplete. Every member except frontends and workers must itself answer the command and have caught
+    /// or stopping; a node is silent or expired; a voter has not reached a node's forward port; a restart would leave only
+    /// drained nodes; a channel has no owner or is still recovering; or a store is lost, full or incomplete. Every member except frontends and workers must itself answer the command and have caught
     /// up with the leader. Warnings that do not affect clients yet are printed after `healthy`.
-    Status,
+    Status {
+        /// Wait until the cluster is healthy, and exit with status 1 if it is not by --timeout
+        #[arg(long)]
+        wait: bool,
+    },
     /// List nodes with their Raft role, state and owned channels
     ///
     /// STATE is one of: alive; silent (no recent heartbeat, but still owns its channels); expired (silent for

@@ -46,10 +46,17 @@ impl Session {
             let others_vote = status.members().any(|other| other.voter && other.node != node);
             let leads = status.best().node == node && others_vote;
             if leads {
-                self.progress
-                    .say(&format!("transferring leadership away from node {node}"));
-                self.lead(None).await?;
-            } else if known.channels == 0 && known.state() == State::Draining {
+                // One attempt, and only at this node, because it may also hand over by itself.
+                let transferred = self
+                    .client
+                    .ask(status.address(), pb::TransferLeaderRequest { to: None })
+                    .await;
+                let why = transferred.map_or_else(|error| format!(": {error}"), |_| String::new());
+                self.wait(&format!("transferring leadership away from node {node}{why}"))
+                    .await?;
+                continue;
+            }
+            if known.channels == 0 && known.state() == State::Draining {
                 return Ok(());
             }
             let left = match known.channels {

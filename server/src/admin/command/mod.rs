@@ -43,6 +43,7 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
     let timeout = match args.command {
         ClusterCommand::Add { .. }
         | ClusterCommand::Check
+        | ClusterCommand::Status { wait: true }
         | ClusterCommand::Remove { .. }
         | ClusterCommand::Drain { .. }
         | ClusterCommand::Retire { .. }
@@ -58,7 +59,7 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
         progress: Progress::new(),
     };
     match args.command {
-        ClusterCommand::Status => return session.status().await,
+        ClusterCommand::Status { wait } => return session.status(wait).await,
         ClusterCommand::Nodes { all } => session.nodes(all).await,
         ClusterCommand::Channels { all } => session.channels(all).await,
         ClusterCommand::Retire { channel } => session.retire(channel).await,

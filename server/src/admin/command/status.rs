@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millrace_metadata::version::VERSION_PREVIOUS;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Session;
 use crate::admin::client::Client;
@@ -19,16 +19,35 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Session {
-    pub(super) async fn status(&mut self) -> anyhow::Result<bool> {
-        let mut status = self.client.status().await?;
-        let mut found = status.verdict();
-        if found.is_healthy() {
-            found = confirmed(&self.client, &mut status).await;
+    pub(super) async fn status(&mut self, wait: bool) -> anyhow::Result<bool> {
+        let mut last = judge(&self.client).await;
+        while wait && !last.as_ref().is_ok_and(|(_, found)| found.is_healthy()) {
+            let waits_for = match &last {
+                Ok((_, found)) => found.to_string(),
+                Err(_) => "no node answers".to_owned(),
+            };
+            let has_time = self.wait(&waits_for).await.is_ok();
+            // An attempt that the deadline cuts short would blame nodes that work.
+            match timeout_at(self.client.deadline - PAUSE, judge(&self.client)).await {
+                Ok(next) if has_time => last = next,
+                _ => break,
+            }
         }
+        self.progress.clear();
+        let (status, found) = last?;
         let (json, text) = render::status(&status, &found)?;
         self.print(&json, &text)?;
         Ok(found.is_healthy())
     }
+}
+
+async fn judge(client: &Client) -> anyhow::Result<(ClusterStatus, Verdict)> {
+    let mut status = client.status().await?;
+    let mut found = status.verdict();
+    if found.is_healthy() {
+        found = confirmed(client, &mut status).await;
+    }
+    Ok((status, found))
 }
 
 /// The verdict after asking every member but frontends and workers. Adds what they say to `status`.

@@ -11,6 +11,7 @@ use super::print::{Printer, bar};
 use super::source::{Worker, refused};
 use crate::admin::client::NO_TIMEOUT;
 use crate::admin::pb::{self, erase_event::Event};
+use crate::admin::reach::note_location;
 
 const INCOMPLETE: &str = "erasure is incomplete, and can be run again";
 /// The same in every cluster. The node adds what its stores do not list.
@@ -30,6 +31,10 @@ pub async fn run(args: &EraseArgs, env: Env) -> anyhow::Result<bool> {
     };
     let client = Box::new(reach.client(env, NO_TIMEOUT)?);
     let address = client.first().await.context("erasure needs a running node")?;
+    note_location(client.location_note());
+    let other_locations = client
+        .location_note()
+        .map(|note| format!("other locations: {note}"));
     let asked = client.ask(&address, request).await;
     let mut events = asked.map_err(|error| refused(&address, &error))?;
     let (worker, mut printer) = (Worker::Node { client, address }, Printer::new(reach.json));
@@ -46,7 +51,8 @@ pub async fn run(args: &EraseArgs, env: Env) -> anyhow::Result<bool> {
                 step = progress.what;
             }
             Some(Event::Progress(progress)) => printer.progress(&progress),
-            Some(Event::Erased(erased)) => {
+            Some(Event::Erased(mut erased)) => {
+                erased.unchecked.splice(..0, other_locations);
                 let json = json!({
                     "erased_before": Rfc3339(erased.removed_before_ms), "objects": erased.objects,
                     "backups_before": Rfc3339(erased.backups_before_ms), "backup_target": erased.backup_target,

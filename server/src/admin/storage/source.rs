@@ -12,6 +12,7 @@ use millrace_raft::group::{Log, Meta, MetaOptions};
 use millrace_server_base::env::Env;
 use millrace_server_base::socket;
 use millrace_server_channel::claims::{Claims, check_stopped};
+use millrace_server_node::admin::client::location_note;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::data_dir::{DataDir, DataDirError, socket_in};
 use millrace_server_node::node::in_store;
@@ -24,6 +25,7 @@ use tonic::Status;
 
 use super::args::Source;
 use crate::admin::client::{CallError, Client, NO_TIMEOUT};
+use crate::admin::reach::note_location;
 use crate::admin::service::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use crate::admin::{dev_nodes, pb};
 
@@ -61,13 +63,24 @@ impl Worker {
             _ => true,
         };
         if is_here {
-            return Ok(Self::Here(Box::new(Here::open(source, writes, env).await?)));
+            let here = Here::open(source, writes, env).await?;
+            if let Some(account) = here.node.meta.state().account()?.filter(|it| it.is_connected()) {
+                let others = account
+                    .roster
+                    .clusters
+                    .iter()
+                    .filter(|it| it.location != account.location);
+                let others = Vec::from_iter(others.map(|it| it.location.to_string()));
+                note_location(location_note(account.location.as_str(), &others));
+            }
+            return Ok(Self::Here(Box::new(here)));
         }
         let client = source.reach.client(env, NO_TIMEOUT)?;
         let address = client.first().await.context(
             "no node is available. For a stopped standalone node, pass its --data-dir and --store, or only \
              --store if it keeps its metadata there",
         )?;
+        note_location(client.location_note());
         Ok(Self::Node {
             client: Box::new(client),
             address,

@@ -96,6 +96,7 @@ impl Load {
 pub async fn run(args: TopArgs, env: Env) -> anyhow::Result<bool> {
     let mut client = args.reach.client(env, TIMEOUT)?;
     let load = ask(&client, args.kind).await?;
+    super::reach::note_location(client.location_note());
     let mut text = shown(&args, &load)?;
     if !args.watch {
         output::print(&text)?;

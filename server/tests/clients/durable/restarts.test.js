@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { AppendInput, AppendRecord, S2 } from "@s2-dev/streamstore";
 import { beforeAll, describe, expect, test } from "vitest";
 import { ADAPTERS } from "./adapters.js";
-import { startHaproxy } from "./haproxy.js";
+import { startDocumentedHaproxy, startHaproxy } from "./haproxy.js";
 import { startNginx } from "./nginx.js";
 import { BASIN, clusterCommand, eventually, FULL, startCell } from "./support.js";
 import { Traffic } from "./traffic.js";
@@ -104,16 +104,14 @@ describe("three nodes", async () => {
   const origins = cell.nodes.map((node) => node.url);
   const routes = {
     "nginx with max_fails=0": await startNginx(origins, "default", "max_fails=0"),
+    "nginx as documented": await startNginx(origins, "documented"),
     HAProxy: { ...(await startHaproxy(origins)), isExcused: (it) => outlastedHaproxy(it) || metIdleClose(it) },
-    "HAProxy as documented": await startHaproxy(origins, "option redispatch", "option http-server-close"),
-    "HAProxy with redispatch and HTTP/2": {
-      ...(await startHaproxy(origins, "option redispatch", "default-server proto h2")),
-      hasHttp2: true,
-    },
+    "HAProxy with redispatch": await startHaproxy(origins, "option redispatch", "option http-server-close"),
+    "HAProxy as documented": { ...(await startDocumentedHaproxy(origins)), hasHttp2: true },
   };
   testRestarts("a rolling restart", routes, async (allProgress) => {
     for (const node of cell.nodes) {
-      await eventually(() => clusterCommand(cell, "status"));
+      await clusterCommand(cell, "status", "--wait");
       const from = Date.now() + LAST_CALL_MS;
       await node.kill("SIGTERM");
       idleCloses.push({ from, to: Date.now() });

@@ -103,6 +103,8 @@ async fn an_operator_adds_promotes_drains_and_removes_nodes_and_nothing_is_lost(
     cluster.until(&[1], &["status"], missed).await;
     let has_to_stay = |ran: &Ran| !ran.is_ok() && ran.stderr.contains("which is not a quorum");
     cluster.until(&[1], &["remove", "2"], has_to_stay).await;
+    // An attempt may have drained it before the leader missed the third.
+    cluster.json(1, &["resume", "2"]).await;
     cluster[3].data_dir.set_file_name("wiped");
     let said = cluster[3].refusal().await.unwrap();
     assert!(said.contains("Remove node 3 from the cluster"), "{said}");

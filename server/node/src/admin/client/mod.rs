@@ -65,6 +65,8 @@ pub struct Client {
     reach: Reach,
     /// Addresses of members that nodes have named. They are asked if the given ones do not answer.
     learned: Mutex<BTreeSet<String>>,
+    /// See [`Self::location_note`].
+    location_note: Mutex<Option<String>>,
     /// The end of the command.
     pub deadline: Instant,
 }
@@ -83,6 +85,7 @@ impl Client {
             channels: Mutex::default(),
             reach,
             learned: Mutex::default(),
+            location_note: Mutex::default(),
             deadline: Instant::now() + timeout,
         })
     }
@@ -159,6 +162,7 @@ impl Client {
     /// The cluster as one node sees it.
     pub async fn describe(&self, address: &str) -> Result<pb::DescribeResponse, CallError> {
         let mut answer = self.query(address, pb::DescribeRequest {}).await?;
+        *self.location_note.lock() = location_note(&answer.location, &answer.other_locations);
         if self.is_standalone() {
             // So that commands reach it as they reach a member of a cluster.
             for node in &mut answer.nodes {
@@ -166,6 +170,11 @@ impl Client {
             }
         }
         Ok(answer)
+    }
+
+    /// The [`location_note`] of the node that has answered last.
+    pub fn location_note(&self) -> Option<String> {
+        self.location_note.lock().clone()
     }
 
     /// The first of the given nodes that serves.
@@ -254,6 +263,14 @@ impl Client {
         };
         format!("failed to reach any node:{each}\n{remedy}")
     }
+}
+
+/// For a command that could be taken to cover the whole account.
+pub fn location_note(own: &str, others: &[String]) -> Option<String> {
+    let others = Some(others.join(", ")).filter(|it| !it.is_empty())?;
+    Some(format!(
+        "this command covers only location {own}; run it separately in {others}"
+    ))
 }
 
 /// Connects to the socket in a data directory, whatever the address.

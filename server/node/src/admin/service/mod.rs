@@ -32,6 +32,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_server_backup::Backups;
 use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::lifecycle::fitness::NodeState;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_cluster::conditions::told;
 use millrace_server_cluster::leader::Control;
@@ -238,6 +239,14 @@ impl AdminService {
             }
         }
         let recorded = state.security().map_err(|error| status(error.into()))?;
+        let account = state.account().map_err(|error| status(error.into()))?;
+        let account = account.filter(|it| it.is_connected());
+        let others = account.iter().flat_map(|it| {
+            it.roster
+                .clusters
+                .iter()
+                .filter(|other| other.location != it.location)
+        });
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let caches = leading.map(|control| control.caches().heard(metrics.term));
         Ok(pb::DescribeResponse {
@@ -258,6 +267,11 @@ impl AdminService {
             channels_active: count(active),
             serving: parts.is_some(),
             remark,
+            location: account
+                .as_ref()
+                .map(|it| it.location.to_string())
+                .unwrap_or_default(),
+            other_locations: others.map(|it| it.location.to_string()).collect(),
             configured_security: Some(pb::Security::from(&self.security)),
             recorded_security: recorded.as_ref().map(pb::Security::from),
             workers_wanted: control.and_then(Control::workers_wanted),
@@ -277,22 +291,31 @@ impl AdminService {
         })
     }
 
-    /// The next leader if the operator named none. A cordoned or stopping node only if there is no other.
-    fn next_leader(&self, meta: &Meta) -> Result<NodeId, Status> {
-        if meta.metrics().role != Role::Leader {
-            return Err(Status::failed_precondition(
+    /// The next leader: the one that the operator named, or else the fittest. Fails if it would hand the leadership back.
+    fn next_leader(&self, meta: &Meta, named: Option<NodeId>) -> Result<NodeId, Status> {
+        if named.is_none() && meta.metrics().role != Role::Leader {
+            return Err(Status::unavailable(
                 "only the leader can choose a successor; specify a voter or send the request to the leader",
             ));
         }
+        let node = named.or_else(|| meta.successor());
+        let node =
+            node.ok_or_else(|| Status::failed_precondition("no other voter is reachable from the leader"))?;
         let parts = self.node.parts.load_full();
-        let records = meta.state().nodes().map_err(|error| status(error.into()))?;
-        let observed = parts.and_then(|parts| parts.control.as_ref()?.observed_nodes(&records));
-        let draining = |node: NodeId| {
-            let observed = observed.as_ref().and_then(|observed| observed.get(&node));
-            observed.is_some_and(|observed| observed.draining)
-        };
-        meta.successor(draining)
-            .ok_or_else(|| Status::failed_precondition("no other voter is reachable from the leader"))
+        let is_voter = meta.members().iter().any(|it| it.node == node && it.voter);
+        let state = parts.and_then(|parts| parts.control.as_ref()?.keeps_from_leading(node));
+        match state.filter(|_| is_voter && meta.answers(node)) {
+            None => Ok(node),
+            Some(NodeState::Drained) => Err(Status::failed_precondition(format!(
+                "node {node} is drained; run `millrace cluster resume {node}` first"
+            ))),
+            Some(NodeState::CrashLoop) => Err(Status::failed_precondition(format!(
+                "node {node} is in a crash loop; fix the cause and restart it first"
+            ))),
+            Some(_) => Err(Status::unavailable(format!(
+                "node {node} is starting, stopping or behind; see `millrace cluster status`"
+            ))),
+        }
     }
 }
 
@@ -342,9 +365,18 @@ impl admin_server::Admin for AdminService {
         let basin = BasinName::new(request.basin.clone())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let state = meta.state();
+        let entry = state
+            .directory_entry(&basin)
+            .map_err(|error| status(error.into()))?;
         let listed = blocking(move || state.at_once(|state| streams(&state, &basin, &request)));
         let listed = listed.await?;
-        let listed = listed.ok_or_else(|| Status::not_found("basin not found"))?;
+        let listed = listed.ok_or_else(|| match entry.filter(|it| it.is_active()) {
+            Some(it) => Status::failed_precondition(format!(
+                "the basin is in location {}; run this command there",
+                it.location
+            )),
+            None => Status::not_found("basin not found"),
+        })?;
         Ok(Response::new(listed))
     }
 
@@ -495,10 +527,7 @@ impl admin_server::Admin for AdminService {
         self.needs_cluster()?;
         let meta = self.meta()?;
         let audited = self.audited(&request);
-        let to = match request.into_inner().to {
-            Some(to) => NodeId(to),
-            None => self.next_leader(&meta)?,
-        };
+        let to = self.next_leader(&meta, request.into_inner().to.map(NodeId))?;
         let transferred = meta.transfer_leader(to).map_err(status);
         audited
             .change("cluster-transfer-leader", json!({"node": to.0}), transferred)

@@ -71,7 +71,7 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
         let number = node.node;
         match node.state() {
             State::Silent => reasons.push(format!("node {number} is not sending heartbeats")),
-            State::Expired => reasons.push(format!("node {number} has expired")),
+            State::Expired => reasons.push(format!("node {number} has expired{}", why_expired(node))),
             State::Joining => reasons.push(format!("node {number} has not registered yet")),
             State::Removed if node.channels > 0 => {
                 reasons.push(format!("node {number} was removed and still owns channels"));
@@ -85,6 +85,7 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
             State::Alive | State::Removed => {}
         }
     }
+    reasons.extend(last_undrained(&leader.nodes));
     let (degrading, others) = said_by_nodes(&leader.nodes);
     reasons.extend(degrading);
     remarks.extend(others);
@@ -116,6 +117,33 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
         Verdict::Healthy { remarks }
     } else {
         Verdict::Degraded(reasons)
+    }
+}
+
+fn why_expired(node: &pb::Node) -> String {
+    match node.answers {
+        Some(true) => ", but its process runs, and its log says what it waits for".to_owned(),
+        Some(false) => format!(
+            " and does not answer at its cluster address {}",
+            node.cluster_address
+        ),
+        None => String::new(),
+    }
+}
+
+/// A drained node takes no channels, not even while the last other one restarts. Workers may leave, so they do not count.
+fn last_undrained(nodes: &[pb::Node]) -> Option<String> {
+    let members = nodes.iter().filter(|node| node.member && !node.is_transient());
+    let (drained, others): (Vec<&pb::Node>, Vec<_>) =
+        members.partition(|node| node.state() == State::Draining);
+    let resume = format!("run `millrace cluster resume {}`", drained.first()?.node);
+    match others[..] {
+        [] => Some(format!("all nodes are drained; {resume}")),
+        [last] => Some(format!(
+            "a restart of node {} would leave only drained nodes; {resume}",
+            last.node
+        )),
+        _ => None,
     }
 }
 
@@ -274,9 +302,27 @@ mod tests {
     }
 
     #[test]
+    fn it_fails_if_a_restart_would_leave_only_drained_nodes() {
+        let mut nodes = vec![
+            node(1, State::Alive),
+            node(2, State::Draining),
+            node(3, State::Draining),
+        ];
+        nodes.push(pb::Node {
+            worker: true,
+            ..node(4, State::Alive)
+        });
+        assert_eq!(
+            led(&leader(nodes)).to_string(),
+            "degraded: a restart of node 1 would leave only drained nodes; run `millrace cluster resume 2`"
+        );
+    }
+
+    #[test]
     fn whatever_is_wrong_is_named() {
         let mut nodes = three();
         nodes[1] = node(2, State::Expired);
+        nodes[1].answers = Some(false);
         nodes[2].answers = Some(false);
         nodes.push(node(4, State::Joining));
         let answer = pb::DescribeResponse {
@@ -286,7 +332,7 @@ mod tests {
         };
         assert_eq!(
             led(&answer).to_string(),
-            "degraded: node 2 has expired; node 3 is unreachable from the leader; node 4 has not \
+            "degraded: node 2 has expired and does not answer at its cluster address host-2:9080; node 3 is unreachable from the leader; node 4 has not \
              registered yet; 2 of 3 channels have no owner; 1 of 3 channels is being recovered"
         );
     }

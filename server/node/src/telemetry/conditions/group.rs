@@ -1,13 +1,18 @@
 //! The node's place in its cluster, and what the leader sees of the others.
 
+use std::time::Duration;
+
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_raft::group::Behind;
+use millrace_server_base::lifecycle::CrashLoop;
 use millrace_server_base::lifecycle::condition::{
-    CHANNEL_UNSERVED, CHANNELS_WITHHELD, FLUSH_FAILING, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED,
-    REPLICA_STALLED, SECURITY_DIFFERS, SETTINGS_DIFFER, STUCK, TASK_UNASSIGNED, UNREACHABLE,
+    CHANNEL_UNSERVED, CHANNELS_WITHHELD, CRASH_LOOP, FLUSH_FAILING, FORWARD_BLOCKED, MEMBER_BEHIND,
+    MEMBER_SILENT, NO_LEASE, REMOVED, REPLICA_STALLED, SECURITY_DIFFERS, SETTINGS_DIFFER, STUCK,
+    TASK_UNASSIGNED, UNREACHABLE,
 };
 use millrace_server_channel::peer::pb::{Handicap, Sidelined};
+use millrace_server_cluster::Probes;
 use millrace_server_cluster::leader::Control;
 use millrace_server_maintenance::share::Crew;
 
@@ -27,6 +32,7 @@ impl Watch {
             let why = "the metadata group's threads have been stalled for 30 seconds; restart the node";
             seen.push(Sighting::new(&STUCK, why));
         }
+        seen.extend(self.of.lifecycle.crash_loop().map(crash_loop));
         let Some(control) = &self.of.control else {
             if !self.of.channels.may_answer() {
                 let why = "the store has not renewed this node's lease; reads, tail checks and metadata \
@@ -52,11 +58,38 @@ impl Watch {
         } else if !self.of.channels.may_answer() {
             seen.push(Sighting::new(&NO_LEASE, self.why_no_lease()));
         } else {
-            seen.extend(control.sidelined().and_then(sidelined));
+            let told = control.sidelined().and_then(sidelined);
+            if told.as_ref().is_none_or(|it| it.rule != &UNREACHABLE) {
+                seen.extend(self.see_forward_ports(control.probes()));
+            }
+            seen.extend(told);
+            let difference = self.of.settings.difference_from_voters().unwrap_or_default();
+            seen.extend(difference.map(|why| Sighting::new(&SETTINGS_DIFFER, why)));
             // An error: the metadata cannot be read, which ends the node.
             seen.extend(self.see_others(control).unwrap_or_default());
         }
         seen
+    }
+
+    fn see_forward_ports(&self, probes: &Probes) -> Vec<Sighting> {
+        // An error: the metadata cannot be read, which ends the node.
+        let nodes = self.of.meta.state().nodes().unwrap_or_default();
+        let (missing, unreachable) = (probes.missing(&self.of.meta), probes.unreachable());
+        let blocked = |it: &NodeRecord| {
+            let (node, address) = (it.node, &it.address);
+            let what = if node == self.of.node && !missing.is_empty() {
+                let voters = Vec::from_iter(missing.iter().map(ToString::to_string)).join(", ");
+                let noun = if missing.len() == 1 { "node" } else { "nodes" };
+                format!("its forward port {address} has not been reached by {noun} {voters} yet")
+            } else if unreachable.contains(&node.0) && !it.expired && !it.is_transient() {
+                format!("no answer from the forward port of node {node} at {address}")
+            } else {
+                return None;
+            };
+            let why = format!("{what}; check forward-advertise and the firewall");
+            Some(Sighting::new(&FORWARD_BLOCKED, why).of(node.0))
+        };
+        nodes.iter().filter_map(blocked).collect()
     }
 
     fn why_no_lease(&self) -> String {
@@ -131,6 +164,14 @@ impl Watch {
         );
         (!tasks.is_empty()).then(|| Sighting::new(&TASK_UNASSIGNED, why))
     }
+}
+
+fn crash_loop(CrashLoop { crashes, within, .. }: CrashLoop) -> Sighting {
+    let within = humantime::format_duration(Duration::from_secs(within.as_secs().max(1)));
+    let why = format!(
+        "crash loop: the node has crashed {crashes} times within {within}; see its log and the kernel's"
+    );
+    Sighting::new(&CRASH_LOOP, why)
 }
 
 /// `None` for a handicap that only a later release knows.

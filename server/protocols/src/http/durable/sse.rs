@@ -19,7 +19,7 @@ use futures::FutureExt;
 use millrace_api::durable::Offset;
 use millrace_api::position::{SeqNum, Timestamp};
 use millrace_server_base::rpc::output::{Broken, Output, Source, written_by};
-use millrace_server_service::access::{Access, Permission, Work};
+use millrace_server_service::access::{Access, Work};
 use millrace_server_service::auth::Ending;
 use millrace_server_service::operations::Form;
 use millrace_server_service::operations::durable::{Page, Reader};
@@ -152,7 +152,7 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
     let follower = Box::new(Follower {
         events,
         access: access.for_session(),
-        ending: access.ending(Permission::Any),
+        ending: access.follower_ending(),
         lifetime: Box::pin(sleep(RESPONSE_LIFETIME)),
         suffix: None,
     });

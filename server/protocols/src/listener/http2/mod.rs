@@ -155,8 +155,9 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                 Poll::Ready(Some((request, mut respond))) => {
                     let weight =
                         || 1 + extra_head_bytes(request.uri(), request.headers()) / HEAD_BYTES_PER_STREAM;
+                    let is_forwarded = routes.is_from_cluster(request.headers());
                     // Another cluster sends the requests of many clients, which count by their tokens.
-                    let streams = streams.filter(|_| !routes.is_from_cluster(request.headers()));
+                    let streams = streams.filter(|_| !is_forwarded);
                     let Ok(counted) = streams.map(|streams| streams.lease_now(weight())).transpose() else {
                         if request.headers().contains_key(CREDENTIAL) {
                             // It fails only if the client has reset the stream.
@@ -167,7 +168,14 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                         continue;
                     };
                     let request = bodies.open(request);
-                    millrace_relay::spawn(response::answer(routes, peer, request, respond, counted));
+                    millrace_relay::spawn(response::answer(
+                        routes,
+                        peer,
+                        request,
+                        respond,
+                        counted,
+                        is_forwarded,
+                    ));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending if window.adjust(connection, bodies) => {}

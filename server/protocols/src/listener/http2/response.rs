@@ -32,6 +32,7 @@ pub(super) fn answer(
     mut request: Request<Body>,
     mut respond: SendResponse<Outgoing>,
     counted: Option<Lease>,
+    is_forwarded: bool,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (busy, class) = peer.begin(&mut request);
     let if_stalled = reason_if_stalled(&request);
@@ -46,7 +47,9 @@ pub(super) fn answer(
             Poll::Pending => respond.poll_reset(cx).map(|reset| Err(reset?.into())),
         });
         let sent = match started.await {
-            Ok(Some(mut sending)) => poll_fn(|cx| sending.poll_in_time(cx, &busy, if_stalled)).await,
+            Ok(Some(mut sending)) => {
+                poll_fn(|cx| sending.poll_in_time(cx, &busy, if_stalled, is_forwarded)).await
+            }
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
@@ -121,12 +124,14 @@ struct Sending {
 }
 
 impl Sending {
-    /// Ready when the whole response has left. Resets the stream if the client stalls before that.
+    /// Ready when the whole response has left. Resets the stream if the client stalls before that. A forwarder
+    /// does that for its own clients, because only it sees how they read.
     fn poll_in_time(
         &mut self,
         cx: &mut Context<'_>,
         busy: &Busy,
         if_stalled: Reason,
+        is_forwarded: bool,
     ) -> Poll<Result<(), h2::Error>> {
         let peer = busy.peer();
         if !self.is_handed_over && self.poll(cx, busy.exchange(), if_stalled)?.is_ready() {
@@ -141,6 +146,9 @@ impl Sending {
             .as_mut()
             .is_none_or(|cut| cut.as_mut().poll(cx).is_pending())
         {
+            if is_forwarded {
+                return Poll::Pending;
+            }
             ready!(self.backlog.poll_stalled(cx, &peer.congestion));
         }
         peer.log_cut("reset an HTTP/2 stream: the client stopped reading its response");
