@@ -1,7 +1,8 @@
 //! Judges a cluster with one node that runs, but is not fit for every role.
 //!
 //! Once the state has lasted a moment, the status names the node, the node neither leads nor owns a channel, and appends
-//! and reads succeed at their first attempt. That includes those through the node itself, unless it crashes.
+//! and reads succeed at their first attempt. That includes those through the node itself, unless it crashes or
+//! turns its clients away.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -102,7 +103,7 @@ impl Unwell {
 
         let serving = (1..)
             .zip(nodes)
-            .filter(|(it, _)| *it != node || kind != Kind::CrashLoop);
+            .filter(|(it, _)| *it != node || !matches!(kind, Kind::CrashLoop | Kind::WrongForward));
         let uses = serving.flat_map(|(through, basin)| {
             (0..STREAMS).map(move |number| async move {
                 let stream = basin.stream(format!("through-{through}-{number}"))?;

@@ -32,7 +32,7 @@ impl Access {
             limited: self.limited(basin, &whole),
             source_limits,
         };
-        creation.run().await.map_err(|error| self.redact(error))
+        creation.run().await.map_err(|error| self.redact(basin, error))
     }
 
     /// For a `PUT` whose body a limit has refused: the stream, if it already exists. Creates nothing.
@@ -54,7 +54,10 @@ impl Access {
             limited: None,
             source_limits: None,
         };
-        creation.find_existing().await.map_err(|error| self.redact(error))
+        creation
+            .find_existing()
+            .await
+            .map_err(|error| self.redact(basin, error))
     }
 
     pub async fn durable_append(
@@ -145,12 +148,12 @@ impl Access {
     }
 
     fn explained<T>(&self, lookup: Lookup<'_>, result: Result<T, DurableError>) -> Result<T, DurableError> {
-        result.map_err(|error| self.redact(self.frontend.explain_missing(lookup, error)))
+        result.map_err(|error| self.redact(lookup.basin, self.frontend.explain_missing(lookup, error)))
     }
 
-    fn redact(&self, error: DurableError) -> DurableError {
+    fn redact(&self, basin: &BasinName, error: DurableError) -> DurableError {
         match error {
-            DurableError::Service(error) => self.redact_error(error).into(),
+            DurableError::Service(error) => self.error_in(basin, error).into(),
             other => other,
         }
     }

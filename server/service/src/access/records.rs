@@ -99,7 +99,7 @@ impl Access {
         if ack.is_ok() {
             self.ctx.exchange.appended(bytes);
         }
-        ack.map_err(|error| self.redact_error(error))
+        ack.map_err(|error| self.error_in(basin, error))
     }
 
     pub async fn append_session(
@@ -109,7 +109,9 @@ impl Access {
     ) -> Result<AppendSession, ServiceError> {
         let (stream, limited) = self.enter_session(Operation::Append, basin, stream)?;
         let session = self.frontend.append_session(&self.ctx, basin, &stream).await;
-        Ok(session.map_err(|error| self.redact_error(error))?.within(limited))
+        Ok(session
+            .map_err(|error| self.error_in(basin, error))?
+            .within(limited))
     }
 
     /// Opens a session whose inputs the caller numbers: under a new writer, or under one that it resumes.
@@ -127,7 +129,7 @@ impl Access {
                 session.await.map(|session| (session, writer))
             }
         };
-        let (session, writer) = opened.map_err(|error| self.redact_error(error))?;
+        let (session, writer) = opened.map_err(|error| self.error_in(basin, error))?;
         Ok((session.within(limited), writer))
     }
 
@@ -154,7 +156,7 @@ impl Access {
                 why = self.ending(Permission::Any) => Err(why),
             },
         };
-        let batch = batch.map_err(|error| self.redact_error(error))?;
+        let batch = batch.map_err(|error| self.error_in(basin, error))?;
         self.ctx.exchange.read(batch.metered_bytes);
         Ok(batch)
     }
@@ -166,7 +168,7 @@ impl Access {
     ) -> Result<StreamPosition, ServiceError> {
         let stream = self.enter_records(Operation::CheckTail, basin, stream)?;
         let tail = self.frontend.check_tail(&self.ctx, basin, &stream).await;
-        tail.map_err(|error| self.redact_error(error))
+        tail.map_err(|error| self.error_in(basin, error))
     }
 
     pub async fn read_session(
@@ -177,7 +179,7 @@ impl Access {
     ) -> Result<Box<ReadSession>, ServiceError> {
         let (stream, limited) = self.enter_session(Operation::Read, basin, stream)?;
         let session = self.frontend.read_session(&self.ctx, basin, &stream, request);
-        let session = session.await.map_err(|error| self.redact_error(error))?;
+        let session = session.await.map_err(|error| self.error_in(basin, error))?;
         Ok(Box::new(session.within(limited)))
     }
 }

@@ -159,6 +159,15 @@ impl Clusters {
         self.meta.state().owns_basin(basin).map_err(storage)
     }
 
+    /// According to this node's directory. `None` if the basin is here, nowhere, or that cannot be read.
+    pub(crate) fn other_location_of(&self, basin: &BasinName) -> Option<LocationName> {
+        let (entry, account) = (
+            self.meta.state().directory_entry(basin).ok()??,
+            self.account().ok()??,
+        );
+        (entry.location != account.location).then_some(entry.location)
+    }
+
     /// The other cluster that has this basin. `None` if it is here or nowhere. The home confirms that, but another
     /// location only if `must_confirm`.
     pub async fn locate(&self, basin: &BasinName, must_confirm: bool) -> Result<Option<Peer>, ServiceError> {
