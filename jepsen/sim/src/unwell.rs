@@ -100,6 +100,11 @@ impl Unwell {
             status.node(node).is_some_and(|it| it.channels == 0),
             "it owns a channel"
         );
+        let address = format!("{}:{CLUSTER_PORT}", host(node));
+        ensure!(
+            status.node(node).is_some_and(|it| it.cluster_address == address),
+            "the membership has an address where it does not answer"
+        );
 
         let serving = (1..)
             .zip(nodes)
