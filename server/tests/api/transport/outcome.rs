@@ -19,9 +19,10 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// A member waits only a second for its home, which a busy machine can exceed.
+    /// A node waits only briefly for its home or its leader to confirm a token, which a busy machine can exceed.
     pub fn is_from_slow_home(&self) -> bool {
-        matches!(self, Self::Code(_, why) if why.contains("account's home") && why.contains("; retry"))
+        let causes = ["account's home", "cannot validate access tokens"];
+        matches!(self, Self::Code(_, why) if causes.iter().any(|it| why.contains(it)) && why.contains("; retry"))
     }
 }
 
