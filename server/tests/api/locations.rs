@@ -201,6 +201,55 @@ async fn a_name_is_unique_until_its_basin_is_purged() {
     .await;
 }
 
+/// Sends a request on each route to a handler, and holds its body back until the basin is purged and `then` has run.
+/// The node has routed it by then, as one whose metadata is behind would.
+async fn refusals_after_purge(member: &TestNode, then: impl AsyncFnOnce(&Caller)) -> Vec<String> {
+    let api = root(member).new_basin(json!({})).await;
+    let change = || Call::ReconfigureBasin(json!({}));
+    let append = |path| Call::Http(Method::POST, path, json!({"records": [{}]}));
+    let requests = [
+        (Transport::Json, change()),
+        (Transport::Grpc, change()),
+        (Transport::Json, append("/v1/streams/s/records")),
+        (Transport::Json, append("/b/{basin}/v1/stream/s")),
+    ];
+    let gates = requests.each_ref().map(|_| Gate {
+        follows_messages: true,
+        ..Gate::default()
+    });
+    let refusals = requests
+        .into_iter()
+        .zip(&gates)
+        .map(async |((transport, call), gate)| {
+            let held = api
+                .over(transport)
+                .with(|it| it.options.gate = Some(gate.clone()));
+            match held.call(call).await {
+                Err(Refusal::Code(code, _)) => code,
+                other => panic!("{other:?}"),
+            }
+        });
+    let purge = async {
+        join_all(gates.iter().map(|it| it.reached.cancelled())).await;
+        api.ok(Call::DeleteBasin).await;
+        eventually("the basin is purged", async || listed(&api).await.is_null()).await;
+        then(&api).await;
+        gates.iter().for_each(|it| it.opened.cancel());
+    };
+    tokio::join!(join_all(refusals), purge).0
+}
+
+#[tokio::test]
+async fn a_basin_that_was_here_is_denied_only_if_the_home_confirms_it() {
+    let (home, member) = pair().await;
+    let gone = refusals_after_purge(&member, async |_| {}).await;
+    assert_eq!(gone, ["basin_not_found"; 4]);
+    let moved = refusals_after_purge(&member, async |api| drop(api.ok(create_in(api, "us")).await)).await;
+    assert_eq!(moved, ["hot_server"; 4]);
+    let unknown = refusals_after_purge(&member, async |_| drop(home.stop().await)).await;
+    assert_eq!(unknown, ["hot_server"; 4]);
+}
+
 #[tokio::test]
 async fn joining_and_leaving_show_their_losses_first_and_keep_the_data() {
     let (home, member) = (located("us"), located("eu"));

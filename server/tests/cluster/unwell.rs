@@ -61,6 +61,12 @@ async fn a_node_that_waits_for_its_store_passes_requests_on_and_takes_its_sessio
         async |http| {
             let (status, listed) = http_get(http, "/v1/basins", None).await;
             assert!(status == 200 && listed.contains(&basin), "{status} {listed}");
+            // A handler's error must not become "not applied".
+            let (status, refusal) = http_get(http, "/v1/basins/no-such-basin", None).await;
+            assert!(
+                status == 404 && refusal.contains("basin_not_found"),
+                "{status} {refusal}"
+            );
             let client = Client::builder()
                 .endpoints([format!("http://{http}")])
                 .build()

@@ -275,6 +275,23 @@ async fn a_restarted_voter_elects_its_last_leader_without_waiting_for_that_ones_
     eventually("it leads again", async || leads(&first)).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_corrects_its_address_although_its_own_replica_has_the_right_one() {
+    let (dir, wire) = (tempfile::tempdir().unwrap(), Wire::default());
+    let [first, _second, mut third] = three_voters(dir.path(), &wire, &wire).await;
+    wire.0.lock().behind = Some(3);
+    for address in ["elsewhere", "member-3"] {
+        stop(&wire, third).await;
+        let mut moved = options(&wire, dir.path(), 3, Fresh::Join);
+        moved.address = address.into();
+        third = start(&wire, moved).await;
+        eventually("the leader has the address", async || {
+            first.members().iter().any(|it| it.address == address)
+        })
+        .await;
+    }
+}
+
 /// The first entry of the deposed leader's term is at an index that an idle group never reaches.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_ends_although_the_entries_of_the_leader_that_confirmed_it_are_replaced() {

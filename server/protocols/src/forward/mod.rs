@@ -6,6 +6,7 @@
 mod boundary;
 pub(crate) mod claim;
 pub(crate) mod outcome;
+pub(crate) mod place;
 mod relay;
 mod upload;
 
@@ -32,6 +33,7 @@ use millrace_server_service::context::RequestContext;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::place::Target;
 use self::relay::Relay;
 use self::upload::Upload;
 use crate::class::{Framing, Kind, RequestClass};
@@ -59,15 +61,6 @@ const DROPPED_HEADERS: [&str; 10] = [
     "transfer-encoding",
     "upgrade",
 ];
-
-/// Where a request belongs.
-#[derive(Clone)]
-pub(crate) enum Target {
-    /// Also a malformed request, which its handler refuses.
-    Anywhere,
-    Home,
-    Basin(BasinName),
-}
 
 /// What only the first node knows of a request. It is in the extensions of a forwarded one.
 #[derive(Clone, Serialize, Deserialize)]
@@ -150,50 +143,6 @@ pub(crate) async fn open_envelope(entrance: &Entrance, parts: &mut Parts) -> Res
     }
     parts.extensions.insert(envelope);
     Ok(())
-}
-
-/// Whether this node can serve the request without asking anybody. `target` is `None` outside the API.
-pub(crate) fn is_local(
-    entrance: &Entrance,
-    target: impl FnOnce() -> Option<Target>,
-) -> Result<bool, ServiceError> {
-    let clusters = entrance.clusters();
-    let Some(account) = clusters.account()? else {
-        return Ok(true);
-    };
-    let Some(target) = target() else { return Ok(true) };
-    match target {
-        // Authentication refuses it, and the gateway tells an `EventSource` in its own way.
-        _ if !clusters.membership_of(Some(&account)).serves() => Ok(false),
-        Target::Anywhere => Ok(true),
-        Target::Home => Ok(account.is_home()),
-        Target::Basin(basin) => clusters.owns(&basin),
-    }
-}
-
-/// The cluster for a request that is not known to be local. `None` if this node answers it after all.
-pub(crate) async fn destination(
-    entrance: &Entrance,
-    access: &Access,
-    target: &Target,
-    parts: &Parts,
-) -> Result<Option<Peer>, ServiceError> {
-    let (clusters, was_forwarded) = (entrance.clusters(), parts.extensions.get::<Envelope>().is_some());
-    let peer = match (target, clusters.account()?) {
-        (Target::Basin(basin), _) if access.is_in_scope(basin) => {
-            let located = clusters.locate(basin, was_forwarded).await;
-            located.map_err(|error| not_applied(format!("failed to locate basin {basin:?} ({error})")))?
-        }
-        (Target::Home, Some(account)) if !account.is_home() => Some(Peer::home(&account)?),
-        _ => None,
-    };
-    match peer {
-        Some(peer) if was_forwarded => Err(not_applied(format!(
-            "the request now belongs to location {}",
-            peer.location
-        ))),
-        peer => Ok(peer),
-    }
 }
 
 /// A request that belongs to another cluster, apart from its head and body.

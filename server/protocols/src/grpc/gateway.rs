@@ -15,6 +15,7 @@ use prost::Message;
 
 use super::compression;
 use crate::class::{Kind, RequestClass, Scope};
+use crate::forward::place::{self, Place};
 use crate::forward::{self, Route, Target};
 
 /// Every request has its basin in this field, or the message that opens an append session.
@@ -30,7 +31,7 @@ pub(super) async fn route(
     access: Access,
     class: RequestClass,
     request: Request,
-    local: Next,
+    handler: Next,
 ) -> Result<Response, ServiceError> {
     let (kind, encoding) = (class.kind, compression::of(&request));
     let (mut parts, mut body) = request.into_parts();
@@ -44,45 +45,51 @@ pub(super) async fn route(
         }
         _ => Target::Anywhere,
     };
-    if !forward::is_local(entrance, || Some(target.clone()))?
-        && let Some(peer) = Box::pin(forward::destination(entrance, &access, &target, &parts)).await?
-    {
-        // It also selects the encoding of the replies.
-        parts.headers.extend(
-            compression::declared(encoding, Response::default())
-                .into_parts()
-                .0
-                .headers,
-        );
-        let route = Route {
-            peer,
-            target,
-            class,
-            origin: None,
-            default_basin: None,
-        };
-        if kind.is_repeatable() {
-            let (first, rest) = first_message(&access, kind, body).await?;
-            body = match (
-                first,
-                first_message(&access, kind, Body::from_stream(rest)).await?.0,
-            ) {
-                (Some(Ok(only)), None) => {
-                    return Box::pin(forward::read(entrance, access, route, parts, only)).await;
-                }
-                // The other cluster refuses it.
-                (first, second) => Body::from_stream(stream::iter(first.into_iter().chain(second))),
-            };
+    let place = match place::local(entrance, || Some(target.clone()))? {
+        Some(local) => Place::Local(local),
+        None => Box::pin(place::find(entrance, &access, &target, &parts)).await?,
+    };
+    let peer = match place {
+        Place::Local(local) => {
+            let response = handler.run(Request::from_parts(parts, body)).await;
+            return local.confirm(entrance, response).await;
         }
-        return Box::pin(forward::send(
-            entrance,
-            access,
-            route,
-            Request::from_parts(parts, body),
-        ))
-        .await;
+        Place::Remote(peer) => peer,
+    };
+    // It also selects the encoding of the replies.
+    parts.headers.extend(
+        compression::declared(encoding, Response::default())
+            .into_parts()
+            .0
+            .headers,
+    );
+    let route = Route {
+        peer,
+        target,
+        class,
+        origin: None,
+        default_basin: None,
+    };
+    if kind.is_repeatable() {
+        let (first, rest) = first_message(&access, kind, body).await?;
+        body = match (
+            first,
+            first_message(&access, kind, Body::from_stream(rest)).await?.0,
+        ) {
+            (Some(Ok(only)), None) => {
+                return Box::pin(forward::read(entrance, access, route, parts, only)).await;
+            }
+            // The other cluster refuses it.
+            (first, second) => Body::from_stream(stream::iter(first.into_iter().chain(second))),
+        };
     }
-    Ok(local.run(Request::from_parts(parts, body)).await)
+    Box::pin(forward::send(
+        entrance,
+        access,
+        route,
+        Request::from_parts(parts, body),
+    ))
+    .await
 }
 
 /// Also returns the rest of the body.

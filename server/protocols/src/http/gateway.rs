@@ -24,6 +24,7 @@ use tower::{Layer, Service, ServiceExt};
 use super::basin::{Basin, default_basin};
 use super::{App, durable, links, routes};
 use crate::class::{Framing, Kind, RequestClass, Scope};
+use crate::forward::place::{self, Local, Place};
 use crate::forward::{self, Envelope, Route, Target};
 use crate::intake::BodyBudget;
 use crate::web::failure::Failure;
@@ -40,10 +41,10 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Whether the request can go straight to its handler.
-    pub(super) fn passes(&self, request: &mut Request, class: RequestClass) -> bool {
+    /// `Some` if the request can go straight to its handler.
+    pub(super) fn passes(&self, request: &mut Request, class: RequestClass) -> Option<Local> {
         if request.headers().contains_key(CREDENTIAL) {
-            return request.uri().path() == PEER_PATH;
+            return (request.uri().path() == PEER_PATH).then_some(Local::Certain);
         }
         let target = || {
             let (parts, body) = std::mem::take(request).into_parts();
@@ -51,7 +52,7 @@ impl Gateway {
             *request = Request::from_parts(parts, body);
             target
         };
-        forward::is_local(&self.app.entrance, target) == Ok(true)
+        place::local(&self.app.entrance, target).ok()?
     }
 
     /// `None` for routes that are about this cluster itself.
@@ -85,12 +86,12 @@ impl Gateway {
         &self,
         request: Request,
         class: RequestClass,
-    ) -> Result<Either<Request, Response>, Failure> {
+    ) -> Result<Either<(Request, Local), Response>, Failure> {
         let entrance = &self.app.entrance;
         let (mut parts, body) = request.into_parts();
         forward::open_envelope(entrance, &mut parts).await?;
-        if forward::is_local(entrance, || self.target(&parts, class))? {
-            return Ok(Either::Left(Request::from_parts(parts, body)));
+        if let Some(local) = place::local(entrance, || self.target(&parts, class))? {
+            return Ok(Either::Left((Request::from_parts(parts, body), local)));
         }
         let access = match links::credential(&parts.uri).zip(linked_stream(&parts)) {
             Some((link, stream)) => entrance.admit_link(link, &stream, &parts).await?.0,
@@ -100,15 +101,16 @@ impl Gateway {
                     // An unknown route is refused as such without a token. With one it is forwarded, since a later release
                     // may know it.
                     Err(_) if operation.is_none() => {
-                        return Ok(Either::Left(Request::from_parts(parts, body)));
+                        return Ok(Either::Left((Request::from_parts(parts, body), Local::Certain)));
                     }
                     access => access?,
                 }
             }
         };
         let target = self.target(&parts, class).unwrap_or(Target::Anywhere);
-        let Some(peer) = forward::destination(entrance, &access, &target, &parts).await? else {
-            return Ok(Either::Left(Request::from_parts(parts, body)));
+        let peer = match place::find(entrance, &access, &target, &parts).await? {
+            Place::Local(local) => return Ok(Either::Left((Request::from_parts(parts, body), local))),
+            Place::Remote(peer) => peer,
         };
         // A cache in front of the other cluster does not see the client's host name.
         if let Target::Basin(basin) = &target
@@ -233,38 +235,47 @@ where
             .extensions()
             .get()
             .expect("the router's first layer adds it");
-        if self.0.passes(&mut request, class) {
+        let passed = self.0.passes(&mut request, class);
+        if let Some(Local::Certain) = passed {
             return Either::Left(self.1.call(request));
         }
-        let Self(gateway, local) = self.clone();
+        let Self(gateway, handler) = self.clone();
         // A browser's EventSource gives up for good after an error status.
         let framing = class.framing;
         let event_source = framing
             .filter(|it| it.has_events() && media::read_protocol(request.headers()) == Protocol::EventStream);
         let is_from_cluster = request.headers().contains_key(CREDENTIAL);
+        let refuse = move |failure: Failure| {
+            let is_misdirected = is_from_cluster && failure.code() == Some(ErrorCode::HotServer);
+            let refusal = match event_source.filter(|_| failure.is_temporary()) {
+                // It has no event for errors.
+                Some(Framing::DurableEvents) => failure.into_event().map(|_| Body::from(":\n\n")),
+                Some(_) => failure.into_event(),
+                None => reply::uncached(failure.into_response()),
+            };
+            if is_misdirected {
+                forward::outcome::misdirected(refusal)
+            } else {
+                refusal
+            }
+        };
         Either::Right(Box::pin(async move {
-            let request = match gateway.route(request, class).await {
-                Ok(Either::Left(request)) => request,
-                Ok(Either::Right(response)) => return Ok(response),
-                Err(failure) => {
-                    let is_misdirected = is_from_cluster && failure.code() == Some(ErrorCode::HotServer);
-                    let refusal = match event_source.filter(|_| failure.is_temporary()) {
-                        // It has no event for errors.
-                        Some(Framing::DurableEvents) => failure.into_event().map(|_| Body::from(":\n\n")),
-                        Some(_) => failure.into_event(),
-                        None => reply::uncached(failure.into_response()),
-                    };
-                    return Ok(if is_misdirected {
-                        forward::outcome::misdirected(refusal)
-                    } else {
-                        refusal
-                    });
-                }
+            let (request, local) = match passed {
+                Some(local) => (request, local),
+                None => match Box::pin(gateway.route(request, class)).await {
+                    Ok(Either::Left(routed)) => routed,
+                    Ok(Either::Right(response)) => return Ok(response),
+                    Err(failure) => return Ok(refuse(failure)),
+                },
             };
             let envelope = request.extensions().get::<Envelope>();
             let (was_forwarded, wants_end_mark) =
                 (envelope.is_some(), envelope.is_some_and(|it| it.wants_end_mark));
-            let mut response = local.oneshot(request).await?;
+            let response = handler.oneshot(request).await?;
+            let mut response = match local.confirm(&gateway.app.entrance, response).await {
+                Ok(response) => response,
+                Err(error) => return Ok(refuse(error.into())),
+            };
             if let Some(&Code::Api(code)) = response.extensions().get().filter(|_| was_forwarded) {
                 response
                     .headers_mut()

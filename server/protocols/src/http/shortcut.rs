@@ -16,7 +16,9 @@ use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{App, Call, Gateway, append, durable, routes};
 use crate::class::{Kind, RequestClass, Scope};
+use crate::forward::place::Local;
 use crate::web::cutoff::{self, Cutoff};
+use crate::web::failure::Failure;
 use crate::web::{Guard, reply};
 
 pub struct Shortcut {
@@ -58,10 +60,22 @@ impl Shortcut {
     fn handler(&self, request: &mut Request, class: RequestClass) -> Option<BoxFuture<'static, Response>> {
         if (class.kind, class.framing) != (Kind::Append, None)
             || request.headers().contains_key(header::ORIGIN)
-            || !self.gateway.passes(request, class)
         {
             return None;
         }
+        let local = self.gateway.passes(request, class)?;
+        let handler = self.append(request, class)?;
+        if let Local::Certain = local {
+            return Some(handler);
+        }
+        let app = self.gateway.app.clone();
+        Some(Box::pin(async move {
+            let confirmed = local.confirm(&app.entrance, handler.await).await;
+            confirmed.unwrap_or_else(|error| reply::uncached(Failure::from(error).into_response()))
+        }))
+    }
+
+    fn append(&self, request: &mut Request, class: RequestClass) -> Option<BoxFuture<'static, Response>> {
         if class.scope == Scope::Durable {
             let app = State(App::clone(&self.gateway.app));
             return Some(Box::pin(durable::serve(app, std::mem::take(request))));

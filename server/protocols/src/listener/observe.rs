@@ -1,16 +1,12 @@
 //! What the metrics and the access log learn from the head of a request and from its response.
 
-use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Version};
+use http::{HeaderMap, Request, Response, StatusCode, Version};
 use millrace_api::error::ErrorCode;
-use millrace_api::grpc::decode_status_details;
-use millrace_api::grpc::error_detail::Reason;
 use millrace_server_service::traffic::{Action, Code, Exchange, Protocol};
-use tonic::Status;
 
 use crate::class::{Framing, RequestClass};
+use crate::web::failure::grpc_code;
 use crate::web::media;
-
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// `None` for a request that is not counted.
 pub(super) fn labels<B>(request: &Request<B>, class: RequestClass) -> Option<(Action, Protocol)> {
@@ -48,27 +44,6 @@ pub(super) fn trailers(exchange: &Exchange, trailers: &HeaderMap) {
     match grpc_code(trailers) {
         Code::Ok => {}
         code => exchange.failed(code),
-    }
-}
-
-fn grpc_code(headers: &HeaderMap) -> Code {
-    if headers.get(GRPC_STATUS).is_none_or(|status| status == "0") {
-        return Code::Ok;
-    }
-    let status = Status::from_header_map(headers);
-    // Every failure of the service has a detail. One without comes from a request that broke off.
-    let Some(detail) = status.and_then(|status| decode_status_details(status.details())) else {
-        return Code::HANGUP;
-    };
-    match detail.reason {
-        Some(Reason::FencingTokenMismatch(_)) => Code::FencingTokenMismatch,
-        Some(Reason::SeqNumMismatch(_)) => Code::SeqNumMismatch,
-        Some(Reason::ReadPastTail(_)) => Code::ReadPastTail,
-        Some(Reason::WriterUnknown(_)) => Code::WriterUnknown,
-        None | Some(Reason::StreamClosed(_)) => {
-            let known = ErrorCode::ALL.iter().find(|code| code.as_str() == detail.code);
-            Code::Api(known.copied().unwrap_or(ErrorCode::Other))
-        }
     }
 }
 

@@ -4,6 +4,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use millrace_api::error::ErrorCode;
+use millrace_api::grpc::decode_status_details;
+use millrace_api::grpc::error_detail::Reason;
 use millrace_api::json::{self, ConditionFailed, ErrorBody, TailResponse};
 use millrace_api::{s2s, sse};
 use millrace_server_base::error::{IMPORTING_MESSAGE, ServiceError};
@@ -172,6 +174,37 @@ pub(crate) fn grpc_trailers(status: &tonic::Status) -> HeaderMap {
         .add_header(&mut trailers)
         .expect("a status is escaped where a header cannot hold it");
     trailers
+}
+
+/// The code of a gRPC status in these headers or trailers.
+pub(crate) fn grpc_code(headers: &HeaderMap) -> Code {
+    if headers
+        .get(tonic::Status::GRPC_STATUS)
+        .is_none_or(|status| status == "0")
+    {
+        return Code::Ok;
+    }
+    let status = tonic::Status::from_header_map(headers);
+    // Every failure of the service has a detail. One without comes from a request that broke off.
+    let Some(detail) = status.and_then(|status| decode_status_details(status.details())) else {
+        return Code::HANGUP;
+    };
+    match detail.reason {
+        Some(Reason::FencingTokenMismatch(_)) => Code::FencingTokenMismatch,
+        Some(Reason::SeqNumMismatch(_)) => Code::SeqNumMismatch,
+        Some(Reason::ReadPastTail(_)) => Code::ReadPastTail,
+        Some(Reason::WriterUnknown(_)) => Code::WriterUnknown,
+        None | Some(Reason::StreamClosed(_)) => {
+            let known = ErrorCode::ALL.iter().find(|code| code.as_str() == detail.code);
+            Code::Api(known.copied().unwrap_or(ErrorCode::Other))
+        }
+    }
+}
+
+/// The code in the head of a local response, in any protocol.
+pub(crate) fn code_of(response: &Response) -> Code {
+    let code = response.extensions().get().copied();
+    code.unwrap_or_else(|| grpc_code(response.headers()))
 }
 
 #[cfg(test)]

@@ -76,10 +76,7 @@ impl Access {
 
     pub async fn basin_config(&self, name: &BasinName) -> Result<Named<BasinConfig>, ServiceError> {
         self.may_on_basin(Operation::GetBasinConfig, name)?;
-        self.frontend
-            .basin_config(name)
-            .await
-            .map_err(|error| self.error_in(name, error))
+        self.frontend.basin_config(name).await
     }
 
     pub async fn reconfigure_basin(
@@ -88,31 +85,19 @@ impl Access {
         change: Named<BasinReconfiguration>,
     ) -> Result<Named<BasinConfig>, ServiceError> {
         self.may_on_basin(Operation::ReconfigureBasin, name)?;
-        self.frontend
-            .reconfigure_basin(&self.ctx, name, change)
-            .await
-            .map_err(|error| self.error_in(name, error))
+        self.frontend.reconfigure_basin(&self.ctx, name, change).await
     }
 
     pub async fn delete_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
         self.may_on_basin(Operation::DeleteBasin, name)?;
-        self.frontend
-            .delete_basin(&self.ctx, name)
-            .await
-            .map_err(|error| self.error_in(name, error))
+        self.frontend.delete_basin(&self.ctx, name).await
     }
 
     /// Refused if the basin has a stream, even one that the caller may not list.
     pub async fn delete_empty_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
         self.may_on_basin(Operation::DeleteBasin, name)?;
-        self.frontend
-            .require_no_streams(name)
-            .await
-            .map_err(|error| self.error_in(name, error))?;
-        self.frontend
-            .delete_basin(&self.ctx, name)
-            .await
-            .map_err(|error| self.error_in(name, error))
+        self.frontend.require_no_streams(name).await?;
+        self.frontend.delete_basin(&self.ctx, name).await
     }
 
     /// The operations that the caller may use on these names. An omitted name stands for any in its scope.

@@ -32,7 +32,7 @@ impl Access {
             limited: self.limited(basin, &whole),
             source_limits,
         };
-        creation.run().await.map_err(|error| self.redact(basin, error))
+        creation.run().await.map_err(|error| self.redact(error))
     }
 
     /// For a `PUT` whose body a limit has refused: the stream, if it already exists. Creates nothing.
@@ -54,10 +54,7 @@ impl Access {
             limited: None,
             source_limits: None,
         };
-        creation
-            .find_existing()
-            .await
-            .map_err(|error| self.redact(basin, error))
+        creation.find_existing().await.map_err(|error| self.redact(error))
     }
 
     pub async fn durable_append(
@@ -148,12 +145,12 @@ impl Access {
     }
 
     fn explained<T>(&self, lookup: Lookup<'_>, result: Result<T, DurableError>) -> Result<T, DurableError> {
-        result.map_err(|error| self.redact(lookup.basin, self.frontend.explain_missing(lookup, error)))
+        result.map_err(|error| self.redact(self.frontend.explain_missing(lookup, error)))
     }
 
-    fn redact(&self, basin: &BasinName, error: DurableError) -> DurableError {
+    fn redact(&self, error: DurableError) -> DurableError {
         match error {
-            DurableError::Service(error) => self.error_in(basin, error).into(),
+            DurableError::Service(error) => self.redact_error(error).into(),
             other => other,
         }
     }

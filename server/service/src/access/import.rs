@@ -59,7 +59,7 @@ impl Access {
         let whole = self.enter(Operation::Read, basin, name)?;
         let lookup = Lookup::existing(&self.ctx, basin, &whole);
         let export = self.frontend.export(lookup, with_stream_seq).await;
-        export.map_err(|error| self.error_in(basin, error))
+        export.map_err(|error| self.redact_error(error))
     }
 
     pub async fn basin_import(&self, name: &BasinName) -> Result<BasinImport, ServiceError> {
@@ -132,7 +132,7 @@ impl Access {
             .frontend
             .begin_import(&self.ctx, basin, &whole, request)
             .await;
-        let Provisioned { outcome, item } = done.map_err(|error| self.error_in(basin, error))?;
+        let Provisioned { outcome, item } = done.map_err(|error| self.redact_error(error))?;
         Ok(Provisioned {
             outcome,
             item: StreamImport { name, ..item },
@@ -229,6 +229,6 @@ impl Access {
         let step = self
             .frontend
             .abandon_import(&self.ctx, ImportOf { basin, stream, id });
-        step.await.map_err(|error| self.error_in(basin, error))
+        step.await.map_err(|error| self.redact_error(error))
     }
 }

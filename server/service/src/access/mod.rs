@@ -134,22 +134,6 @@ impl Access {
         self.ctx.caller.redact_error(error)
     }
 
-    /// The same for an operation in this basin. The request was routed by metadata that may have been behind, and
-    /// another location may have taken the name since the basin was deleted here.
-    fn error_in(&self, basin: &BasinName, error: ServiceError) -> ServiceError {
-        let was_routed = error.code() == Some(ErrorCode::BasinNotFound) && self.ctx.membership.is_some();
-        match was_routed
-            .then(|| self.frontend.clusters.other_location_of(basin))
-            .flatten()
-        {
-            Some(location) => ServiceError::new(
-                ErrorCode::HotServer,
-                format!("basin {basin:?} now belongs to location {location}; nothing was applied, retry"),
-            ),
-            None => self.redact_error(error),
-        }
-    }
-
     /// The whole name of a stream, if the caller may do this there.
     fn enter(
         &self,

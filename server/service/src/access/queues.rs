@@ -24,7 +24,7 @@ impl Access {
         let found = Queue::find(&self.frontend, &self.ctx, basin, &whole).await;
         found
             .map(|it| it.is_some())
-            .map_err(|error| self.error_in(basin, error))
+            .map_err(|error| self.redact_error(error))
     }
 
     /// Also requires `operation` on the queue, whose whole name it returns.
@@ -37,7 +37,7 @@ impl Access {
         let whole = self.enter(Operation::Read, basin, name)?;
         self.may(operation, Some(basin), Some(&whole), None)?;
         let found = Queue::find(&self.frontend, &self.ctx, basin, &whole).await;
-        let queue = found.map_err(|error| self.error_in(basin, error))?;
+        let queue = found.map_err(|error| self.redact_error(error))?;
         let queue = queue.ok_or_else(|| ServiceError::invalid(format!("stream {name:?} is not a queue")))?;
         if !self.sees_all(queue.prefix()) {
             let why = "the access token does not allow read on every stream with the queue's prefix";
@@ -74,7 +74,7 @@ impl Access {
         tokio::select! {
             biased;
             why = self.ending(Permission::Any) => Err(why),
-            job = queue.claim(options) => job.map_err(|error| self.error_in(basin, error)),
+            job = queue.claim(options) => job.map_err(|error| self.redact_error(error)),
         }
     }
 
@@ -86,7 +86,7 @@ impl Access {
     ) -> Result<(), ServiceError> {
         let (queue, _) = self.enter_queue(Operation::Append, basin, name).await?;
         let done = queue.ack(request.lease, request.next).await;
-        done.map_err(|error| self.error_in(basin, error))
+        done.map_err(|error| self.redact_error(error))
     }
 
     pub async fn extend(
@@ -97,7 +97,7 @@ impl Access {
     ) -> Result<(), ServiceError> {
         let (queue, _) = self.enter_queue(Operation::Append, basin, name).await?;
         let done = queue.extend(request.lease, request.lease_secs).await;
-        done.map_err(|error| self.error_in(basin, error))
+        done.map_err(|error| self.redact_error(error))
     }
 
     pub async fn fail(
@@ -110,7 +110,7 @@ impl Access {
         let done = queue
             .fail(request.lease, &request.error.unwrap_or_default())
             .await;
-        done.map_err(|error| self.error_in(basin, error))
+        done.map_err(|error| self.redact_error(error))
     }
 
     pub async fn release(
@@ -123,7 +123,7 @@ impl Access {
         queue
             .release(lease)
             .await
-            .map_err(|error| self.error_in(basin, error))
+            .map_err(|error| self.redact_error(error))
     }
 
     pub async fn seek(
@@ -141,7 +141,7 @@ impl Access {
         queue
             .seek(request)
             .await
-            .map_err(|error| self.error_in(basin, error))
+            .map_err(|error| self.redact_error(error))
     }
 
     pub async fn list_queued(
@@ -154,6 +154,6 @@ impl Access {
         let (queue, whole) = self.enter_queue(Operation::Read, basin, name).await?;
         let (limited, _memory) = self.admit_list(basin, &whole, &request).await?;
         let page = queue.list(request, status, limited.as_ref()).await;
-        page.map_err(|error| self.error_in(basin, error))
+        page.map_err(|error| self.redact_error(error))
     }
 }

@@ -99,7 +99,7 @@ impl Access {
         if ack.is_ok() {
             self.ctx.exchange.appended(bytes);
         }
-        ack.map_err(|error| self.error_in(basin, error))
+        ack.map_err(|error| self.redact_error(error))
     }
 
     pub async fn append_session(
@@ -109,9 +109,7 @@ impl Access {
     ) -> Result<AppendSession, ServiceError> {
         let (stream, limited) = self.enter_session(Operation::Append, basin, stream)?;
         let session = self.frontend.append_session(&self.ctx, basin, &stream).await;
-        Ok(session
-            .map_err(|error| self.error_in(basin, error))?
-            .within(limited))
+        Ok(session.map_err(|error| self.redact_error(error))?.within(limited))
     }
 
     /// Opens a session whose inputs the caller numbers: under a new writer, or under one that it resumes.
@@ -129,7 +127,7 @@ impl Access {
                 session.await.map(|session| (session, writer))
             }
         };
-        let (session, writer) = opened.map_err(|error| self.error_in(basin, error))?;
+        let (session, writer) = opened.map_err(|error| self.redact_error(error))?;
         Ok((session.within(limited), writer))
     }
 
@@ -156,7 +154,7 @@ impl Access {
                 why = self.ending(Permission::Any) => Err(why),
             },
         };
-        let batch = batch.map_err(|error| self.error_in(basin, error))?;
+        let batch = batch.map_err(|error| self.redact_error(error))?;
         self.ctx.exchange.read(batch.metered_bytes);
         Ok(batch)
     }
@@ -168,7 +166,7 @@ impl Access {
     ) -> Result<StreamPosition, ServiceError> {
         let stream = self.enter_records(Operation::CheckTail, basin, stream)?;
         let tail = self.frontend.check_tail(&self.ctx, basin, &stream).await;
-        tail.map_err(|error| self.error_in(basin, error))
+        tail.map_err(|error| self.redact_error(error))
     }
 
     pub async fn read_session(
@@ -179,7 +177,7 @@ impl Access {
     ) -> Result<Box<ReadSession>, ServiceError> {
         let (stream, limited) = self.enter_session(Operation::Read, basin, stream)?;
         let session = self.frontend.read_session(&self.ctx, basin, &stream, request);
-        let session = session.await.map_err(|error| self.error_in(basin, error))?;
+        let session = session.await.map_err(|error| self.redact_error(error))?;
         Ok(Box::new(session.within(limited)))
     }
 }

@@ -25,12 +25,10 @@ impl Access {
     ) -> Result<Page<StreamInfo>, ServiceError> {
         let (names, whole) = self.listed_streams(basin, request)?;
         let Some(whole) = whole else {
-            let found = self.frontend.require_basin(basin).await;
-            found.map_err(|error| self.error_in(basin, error))?;
+            self.frontend.require_basin(basin).await?;
             return Ok(Page::empty());
         };
-        let page = self.frontend.list_streams(basin, whole).await;
-        let page = page.map_err(|error| self.error_in(basin, error))?;
+        let page = self.frontend.list_streams(basin, whole).await?;
         let page = page.within(&names, |stream| &stream.name);
         let shown = |stream: StreamInfo| {
             let name = self.ctx.caller.shown(&stream.name)?;
@@ -108,7 +106,7 @@ impl Access {
                     .await
             }
         };
-        self.shown_as(basin, name, done)
+        self.shown_as(name, done)
     }
 
     pub async fn ensure_stream(
@@ -120,7 +118,7 @@ impl Access {
         self.enter(Operation::ReconfigureStream, basin, &name)?;
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
         let done = self.frontend.ensure_stream(&self.ctx, basin, whole, config).await;
-        self.shown_as(basin, name, done)
+        self.shown_as(name, done)
     }
 
     /// Hides a fork's source if it is outside the caller's scope.
@@ -136,11 +134,10 @@ impl Access {
 
     fn shown_as(
         &self,
-        basin: &BasinName,
         name: StreamName,
         done: Result<Provisioned<StreamInfo>, ServiceError>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        let Provisioned { outcome, item } = done.map_err(|error| self.error_in(basin, error))?;
+        let Provisioned { outcome, item } = done.map_err(|error| self.redact_error(error))?;
         Ok(Provisioned {
             outcome,
             item: self.shown_info(name, item),
@@ -154,7 +151,7 @@ impl Access {
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         let whole = self.enter(Operation::GetStreamConfig, basin, name)?;
         let config = self.frontend.stream_config(basin, &whole).await;
-        config.map_err(|error| self.error_in(basin, error))
+        config.map_err(|error| self.redact_error(error))
     }
 
     pub async fn reconfigure_stream(
@@ -165,12 +162,12 @@ impl Access {
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         let whole = self.enter(Operation::ReconfigureStream, basin, name)?;
         let change = self.frontend.reconfigure_stream(&self.ctx, basin, &whole, change);
-        change.await.map_err(|error| self.error_in(basin, error))
+        change.await.map_err(|error| self.redact_error(error))
     }
 
     pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
         let whole = self.enter(Operation::DeleteStream, basin, name)?;
         let deleted = self.frontend.delete_stream(&self.ctx, basin, &whole).await;
-        deleted.map_err(|error| self.error_in(basin, error))
+        deleted.map_err(|error| self.redact_error(error))
     }
 }

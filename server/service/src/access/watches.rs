@@ -145,6 +145,6 @@ impl Access {
             .watches()
             .list(&self.ctx, basin, &whole, request, limited.as_ref())
             .await;
-        page.map_err(|error| self.error_in(basin, error))
+        page.map_err(|error| self.redact_error(error))
     }
 }

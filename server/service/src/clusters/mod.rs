@@ -100,6 +100,14 @@ pub struct Clusters {
     problems: Mutex<BTreeMap<Problem, String>>,
 }
 
+/// The location of a basin.
+pub enum Located {
+    /// According to this node's metadata, which may be behind.
+    Here,
+    At(Peer),
+    Nowhere,
+}
+
 /// An authenticated caller from another cluster.
 #[derive(Clone)]
 pub struct Sender {
@@ -159,18 +167,8 @@ impl Clusters {
         self.meta.state().owns_basin(basin).map_err(storage)
     }
 
-    /// According to this node's directory. `None` if the basin is here, nowhere, or that cannot be read.
-    pub(crate) fn other_location_of(&self, basin: &BasinName) -> Option<LocationName> {
-        let (entry, account) = (
-            self.meta.state().directory_entry(basin).ok()??,
-            self.account().ok()??,
-        );
-        (entry.location != account.location).then_some(entry.location)
-    }
-
-    /// The other cluster that has this basin. `None` if it is here or nowhere. The home confirms that, but another
-    /// location only if `must_confirm`.
-    pub async fn locate(&self, basin: &BasinName, must_confirm: bool) -> Result<Option<Peer>, ServiceError> {
+    /// The home confirms [`Located::Nowhere`], and another location if `must_confirm`.
+    pub async fn locate(&self, basin: &BasinName, must_confirm: bool) -> Result<Located, ServiceError> {
         let read = || {
             Ok::<_, ServiceError>((
                 self.meta.state().directory_entry(basin).map_err(storage)?,
@@ -182,19 +180,19 @@ impl Clusters {
             && entry.is_active()
             && entry.location != account.location
         {
-            return Peer::of(&account, &entry.location).map(Some);
+            return Peer::of(&account, &entry.location).map(Located::At);
         }
         let caught_up = self.catch_up().await;
         match read()? {
-            (_, None) => Ok(None),
-            _ if self.owns(basin)? => Ok(None),
+            (_, None) => Ok(Located::Here),
+            _ if self.owns(basin)? => Ok(Located::Here),
             (Some(entry), Some(account)) if entry.location != account.location => {
-                Peer::of(&account, &entry.location).map(Some)
+                Peer::of(&account, &entry.location).map(Located::At)
             }
             (None, _) if self.meta.state().basin(basin).map_err(storage)?.is_some() => Err(unavailable(
                 format!("basin {basin:?} is not in the account's directory yet"),
             )),
-            _ => caught_up.map(|()| None),
+            _ => caught_up.map(|()| Located::Nowhere),
         }
     }
 

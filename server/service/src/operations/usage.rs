@@ -15,7 +15,7 @@ use millrace_server_base::usage::reports::SETTLE_SECS;
 use millrace_server_base::usage::series::{Period, accumulations, byte_hours, stored};
 
 use super::{Frontend, read_error};
-pub use crate::clusters::{AccountSet, Asked, BasinSet};
+pub use crate::clusters::{AccountSet, Asked, BasinSet, Located};
 
 /// Streams of a basin that are looked at for one that was there in a period.
 const STREAMS_LOOKED_AT: usize = 16;
@@ -122,7 +122,7 @@ impl Frontend {
         // Only operators get here, whose requests are not forwarded.
         if self.clusters.account()?.is_some()
             && !self.clusters.owns(basin)?
-            && let Some(peer) = self.clusters.locate(basin, false).await?
+            && let Located::At(peer) = self.clusters.locate(basin, false).await?
         {
             return Err(ServiceError::invalid(format!(
                 "basin {basin:?} is in location {}; connect to that cluster, or use --url",

@@ -98,7 +98,12 @@ async fn open(api: &Caller, method: &str, messages: BoxStream<'static, Bytes>) -
         return Err(Refusal::Unsupported);
     }
     let gate = stream::iter(options.gate.clone()).then(|gate| gate.pass());
-    let mut request = Request::new(gate.flat_map(|()| stream::empty()).chain(messages));
+    let gate = gate.flat_map(|()| stream::empty());
+    let mut request = Request::new(if options.gate.as_ref().is_some_and(|it| it.follows_messages) {
+        messages.chain(gate).boxed()
+    } else {
+        gate.chain(messages).boxed()
+    });
     let metadata = request.metadata_mut();
     if let Some(token) = &api.token {
         metadata.insert("authorization", format!("Bearer {token}").parse().unwrap());

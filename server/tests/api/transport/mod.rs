@@ -149,6 +149,8 @@ pub struct Gate {
     /// Fires when the request's head has been handed to the connection.
     pub reached: CancellationToken,
     pub opened: CancellationToken,
+    /// A gRPC call sends its messages first, and waits before its end.
+    pub follows_messages: bool,
 }
 
 impl Gate {
