@@ -6,6 +6,10 @@
 //! channel next, the next life of the same node or another node, answers from that moment on and for good, which is more
 //! than the product does: it recovers first, and needs a lease as well.
 //!
+//! An owner of the current release answers at once only while its lease is fresh, and a leader that suspects it waits only
+//! for that time. Otherwise it holds its answers, here even without a valid lease. Records for followers are not checked,
+//! because durable records are true under any owner.
+//!
 //! Time goes by in ticks, and in each of them everything else may happen. The first owner's clock is as slow as it may be.
 //!
 //! Two of three voters prove that a leader leads, and two elect the next one. Of all majorities, those elect it who have
@@ -23,7 +27,7 @@ pub use state::State;
 pub use step::Step;
 
 use crate::explore::{Model, Violation};
-use state::{LEADERS, Life, OVER, VOTERS};
+use state::{LEADERS, Life, StaleAnswer, VOTERS};
 
 /// The protocol with the rules that are kept.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +53,10 @@ impl Model for LeaseModel {
 
     fn representative(&self, state: &State) -> State {
         let mut sorted = *state;
-        sorted.beats.sort();
+        if (state.beats[0], state.after_answer[0]) > (state.beats[1], state.after_answer[1]) {
+            sorted.beats.reverse();
+            sorted.after_answer.reverse();
+        }
         sorted.voters.sort();
         // Nobody asks the voters after the last election.
         if usize::from(sorted.leader) + 1 == LEADERS {
@@ -61,9 +68,13 @@ impl Model for LeaseModel {
 
     /// P2, as far as it is about owners: one answers at a time.
     fn check(&self, state: &State) -> Result<(), Violation> {
-        let has_lease = state.lease < OVER || self.rules.dropped(Rule::LeaseIsAsked);
+        let has_lease =
+            state.lease < step::answers_until(self.rules, state) || self.rules.dropped(Rule::LeaseIsAsked);
         let answering = [
-            (Life::First, state.serves && has_lease),
+            (
+                Life::First,
+                (state.serves && has_lease) || state.answer == StaleAnswer::Sent,
+            ),
             (Life::Next, state.began[0]),
             (Life::Other, state.began[1]),
         ];

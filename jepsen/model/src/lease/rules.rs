@@ -5,6 +5,16 @@ use crate::rules::rules;
 rules! {
     LeaseIsAsked => "lease-is-asked", "an owner answers while its lease runs, and not after",
         else "P2": "the first owner goes on when its lease has run out";
+    FreshToAnswer => "fresh-to-answer", "an owner of the current release answers at once only while its lease is fresh",
+        else "P2": "a suspect is expired while its lease is valid";
+    FirstReadIsFresh => "first-read-is-fresh", "so does a new reader's first read; only followers do with a valid lease",
+        else "P2": "a new reader reaches the former owner";
+    HeldForLaterGrant => "held-for-later-grant", "a held answer waits for the grant of a heartbeat that was sent after it was made",
+        else "P2": "a grant is on its way during a takeover";
+    SuspectWaits => "suspect-waits", "a suspect is expired when its last grant is no longer fresh",
+        else "P2": "a suspect lives, and has just been granted a lease";
+    ShortWaitNeedsRelease => "short-wait-needs-release", "an owner of the previous release is never expired early",
+        else "P2": "it answers for its whole lease";
     RunsFromSending => "runs-from-sending", "a lease runs from when the heartbeat was sent that asked for it",
         else "P2": "a grant that was long on its way is a lease all the same";
     SleepEndsLeases => "sleep-ends-leases", "a lease is over when time has passed that its clock did not count",

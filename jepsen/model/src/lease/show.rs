@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Write};
 
-use super::state::{Account, Life, OVER, Standing, State};
+use super::state::{Account, Life, OVER, Release, StaleAnswer, Standing, State};
 use super::step::Step;
 
 impl Display for Life {
@@ -18,6 +18,9 @@ impl Display for Life {
 impl Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
+            Step::Run(Release::Previous) => write!(f, "the first owner runs the previous release"),
+            Step::Run(Release::Current) => write!(f, "the first owner runs the current release"),
+            Step::Hold => write!(f, "the first owner makes an answer and holds it"),
             Step::Tick => write!(f, "time goes by"),
             Step::Sleep => write!(f, "time goes by, and the first owner's machine sleeps"),
             Step::Send { beat } => write!(f, "the first owner sends heartbeat {}", name(beat)),
@@ -33,7 +36,10 @@ impl Display for Step {
                 write!(f, "leader {} grants heartbeat {}", leader + 1, name(beat))
             }
             Step::Hear { beat } => write!(f, "the first owner hears of the grant of {}", name(beat)),
-            Step::Condemn { leader } => write!(f, "leader {} gives the first owner up", leader + 1),
+            Step::Condemn { leader, suspects } => {
+                let early = if suspects { " early, as a suspect" } else { "" };
+                write!(f, "leader {} gives the first owner up{early}", leader + 1)
+            }
             Step::Propose { leader } => write!(f, "the expiry by leader {} comes into the log", leader + 1),
             Step::Expire => write!(f, "the expiry is decided"),
             Step::Forget { leader } => write!(f, "leader {} forgets the first owner", leader + 1),
@@ -73,6 +79,11 @@ pub fn state(state: &State) -> String {
     if state.over {
         text.push_str("; the first life is over");
     }
+    text.push_str(match state.answer {
+        StaleAnswer::None => "",
+        StaleAnswer::Held => "; a stale answer is held",
+        StaleAnswer::Sent => "; a stale answer was sent",
+    });
     let _ = match state.lease {
         OVER => write!(text, "; no lease"),
         age => write!(text, "; the lease is {age} old"),

@@ -6,6 +6,10 @@ pub const TTL: u8 = 2;
 pub const DRIFT: u8 = 1;
 /// After so many ticks a lease has run out by any clock. Nothing is counted further.
 pub const OVER: u8 = TTL + DRIFT;
+/// A lease is fresh for so many ticks by the clock of its node.
+pub const FRESH: u8 = 1;
+/// After so many ticks it is stale by any clock.
+pub const STALE: u8 = FRESH + DRIFT;
 
 /// Leaders of the metadata group, each in a term of its own.
 pub const LEADERS: usize = 3;
@@ -13,6 +17,23 @@ pub const LEADERS: usize = 3;
 pub const VOTERS: usize = 3;
 /// Heartbeats that are on their way at a time.
 pub const BEATS: usize = 2;
+
+/// The program of the first owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Release {
+    /// Answers for as long as its lease is valid.
+    Previous,
+    /// Answers while its lease is fresh, and holds its answers otherwise.
+    Current,
+}
+
+/// An answer that the first owner made while a later owner served. No other held answer can be wrong.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum StaleAnswer {
+    None,
+    Held,
+    Sent,
+}
 
 /// A heartbeat of the first owner, and what came of it. Ages are ticks since it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
@@ -64,6 +85,11 @@ pub enum Life {
 /// The first owner, the leaders of the metadata group, and what the group has decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct State {
+    /// `None` before the first step.
+    pub release: Option<Release>,
+    pub answer: StaleAnswer,
+    /// Whether each heartbeat was sent after that answer was made.
+    pub after_answer: [bool; BEATS],
     /// Age of the heartbeat that the first owner has its lease from.
     pub lease: u8,
     pub beats: [Beat; BEATS],
@@ -99,6 +125,9 @@ impl State {
     /// The first owner has a lease from a leader before the first, whose term begins.
     pub fn initial() -> Self {
         Self {
+            release: None,
+            answer: StaleAnswer::None,
+            after_answer: [false; BEATS],
             lease: 0,
             beats: [Beat::None; BEATS],
             serves: true,

@@ -1,11 +1,17 @@
 //! What may happen next.
 
 use super::rules::{Rule, Rules};
-use super::state::{Account, BEATS, Beat, LEADERS, Life, OVER, Standing, State, TTL, VOTERS};
+use super::state::{
+    Account, BEATS, Beat, LEADERS, Life, OVER, Release, STALE, StaleAnswer, Standing, State, TTL, VOTERS,
+};
 
 /// One step of somebody. Leaders are counted from 0 here, and from 1 wherever they are shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
+    /// The first step of all.
+    Run(Release),
+    /// The first owner makes an answer and holds it.
+    Hold,
     Tick,
     /// A tick that the clock of the first owner's lease does not count, which another clock tells when it is over.
     Sleep,
@@ -27,9 +33,10 @@ pub enum Step {
     Hear {
         beat: usize,
     },
-    /// A leader gives the first owner up.
+    /// A leader gives the first owner up. It may suspect it at any time, for no reason.
     Condemn {
         leader: usize,
+        suspects: bool,
     },
     /// The expiry that a leader proposes comes into the log.
     Propose {
@@ -68,8 +75,21 @@ pub enum Step {
     },
 }
 
+/// The age of its lease from which the first owner no longer answers at once. Nothing depends on higher counts.
+pub fn answers_until(rules: Rules, state: &State) -> u8 {
+    let needs_fresh = rules.kept(Rule::FreshToAnswer) && rules.kept(Rule::FirstReadIsFresh);
+    if state.release == Some(Release::Current) && needs_fresh {
+        STALE
+    } else {
+        OVER
+    }
+}
+
 /// Appends what may happen in `state` under `rules`.
 pub fn steps(rules: Rules, state: &State, steps: &mut Vec<Step>) {
+    if state.release.is_none() {
+        return steps.extend([Release::Previous, Release::Current].map(Step::Run));
+    }
     steps.extend([Step::Tick, Step::Sleep]);
     if !state.ended {
         (0..BEATS).for_each(|beat| heartbeat(rules, state, beat, steps));
@@ -122,6 +142,10 @@ fn grants(rules: Rules, standing: Standing) -> bool {
 
 fn owner(state: &State, steps: &mut Vec<Step>) {
     steps.push(Step::End);
+    let may_hold = state.release == Some(Release::Current) && state.answer == StaleAnswer::None;
+    if may_hold && state.serves && state.began.contains(&true) {
+        steps.push(Step::Hold);
+    }
     if state.again {
         return;
     }
@@ -140,8 +164,11 @@ fn judge(rules: Rules, state: &State, leader: usize, steps: &mut Vec<Step>) {
         () if rules.dropped(Rule::ClocksDiffer) => TTL,
         () => OVER,
     };
-    if standing == Standing::Granted && silence >= wait {
-        steps.push(Step::Condemn { leader });
+    let may_hurry = state.release == Some(Release::Current) || rules.dropped(Rule::ShortWaitNeedsRelease);
+    let is_stale = silence >= STALE || rules.dropped(Rule::SuspectWaits);
+    if standing == Standing::Granted && (silence >= wait || (may_hurry && is_stale)) {
+        let suspects = silence < wait;
+        steps.push(Step::Condemn { leader, suspects });
     }
     if standing == Standing::Condemned {
         // What a former leader proposes is passed on to the one who leads.
@@ -201,20 +228,25 @@ fn others(rules: Rules, state: &State, steps: &mut Vec<Step>) {
 pub fn take(rules: Rules, state: &State, step: Step) -> State {
     let mut next = *state;
     match step {
+        Step::Run(release) => next.release = Some(release),
+        Step::Hold => next.answer = StaleAnswer::Held,
         Step::Tick => {
             leaders_wait(&mut next);
-            leases_run(rules, &mut next);
+            leases_run(&mut next, 1);
         }
         Step::Sleep => {
             leaders_wait(&mut next);
             if rules.kept(Rule::SleepEndsLeases) {
                 next.lease = OVER;
                 if rules.kept(Rule::SleepEndsRequests) {
-                    next.beats = [Beat::None; BEATS];
+                    leases_run(&mut next, OVER);
                 }
             }
         }
-        Step::Send { beat } => next.beats[beat] = Beat::Sent { age: 0 },
+        Step::Send { beat } => {
+            next.beats[beat] = Beat::Sent { age: 0 };
+            next.after_answer[beat] = state.answer == StaleAnswer::Held;
+        }
         Step::Confirm { beat, leader, silent } => {
             if let Beat::Sent { age } = state.beats[beat] {
                 let leader = leader as u8;
@@ -237,9 +269,13 @@ pub fn take(rules: Rules, state: &State, step: Step) -> State {
                 let age = if rules.kept(Rule::RunsFromSending) { age } else { 0 };
                 next.lease = next.lease.min(age);
                 next.beats[beat] = Beat::None;
+                let confirms = state.after_answer[beat] || rules.dropped(Rule::HeldForLaterGrant);
+                if state.answer == StaleAnswer::Held && confirms {
+                    next.answer = StaleAnswer::Sent;
+                }
             }
         }
-        Step::Condemn { leader } => next.accounts[leader].standing = Standing::Condemned,
+        Step::Condemn { leader, .. } => next.accounts[leader].standing = Standing::Condemned,
         Step::Propose { .. } => next.logged = Some(state.leader),
         Step::Expire => {
             next.logged = None;
@@ -302,7 +338,32 @@ pub fn take(rules: Rules, state: &State, step: Step) -> State {
             next.began[usize::from(by == Life::Other)] = true;
         }
     }
+    forget_what_is_irrelevant(rules, &mut next);
     next
+}
+
+/// Keeps the number of states small.
+fn forget_what_is_irrelevant(rules: Rules, state: &mut State) {
+    let limit = answers_until(rules, state);
+    let silences = state.accounts.iter_mut().map(|account| &mut account.silence);
+    for count in silences
+        .chain(&mut state.voters)
+        .chain(&mut state.said)
+        .chain([&mut state.lease])
+    {
+        *count = limit.min(*count);
+    }
+    // A grant releases held answers however late it comes, but the previous release holds none.
+    let is_useless_when_old = state.release == Some(Release::Previous) && rules.kept(Rule::RunsFromSending);
+    for (beat, after_answer) in state.beats.iter_mut().zip(&mut state.after_answer) {
+        if let Beat::Sent { age } | Beat::Confirmed { age, .. } | Beat::Granted { age } = beat {
+            *age = limit.min(*age);
+            if *age == limit && is_useless_when_old {
+                *beat = Beat::None;
+            }
+        }
+        *after_answer &= *beat != Beat::None;
+    }
 }
 
 /// For how long no earlier leader can have granted, as the majority knows that has answered nobody for longest.
@@ -320,19 +381,15 @@ fn leaders_wait(state: &mut State) {
     let leaders = state.accounts[..=usize::from(state.leader)].iter_mut();
     let silences = leaders.map(|account| &mut account.silence);
     for silence in silences.chain(&mut state.voters).chain(&mut state.said) {
-        *silence = OVER.min(*silence + 1);
+        *silence += 1;
     }
 }
 
-fn leases_run(rules: Rules, state: &mut State) {
-    state.lease = OVER.min(state.lease + 1);
+fn leases_run(state: &mut State, ticks: u8) {
+    state.lease += ticks;
     for beat in &mut state.beats {
         if let Beat::Sent { age } | Beat::Confirmed { age, .. } | Beat::Granted { age } = beat {
-            *age = OVER.min(*age + 1);
-            // What it asks for has run out.
-            if *age == OVER && rules.kept(Rule::RunsFromSending) {
-                *beat = Beat::None;
-            }
+            *age += ticks;
         }
     }
 }

@@ -4,7 +4,7 @@ use millrace_model::explore::{Explored, Outcome, explore};
 use millrace_model::lease::{LeaseModel, Rule, Rules};
 
 /// More than there are.
-const STATES_MAX: usize = 2_000_000;
+const STATES_MAX: usize = 4_000_000;
 
 fn without(rules: &[Rule]) -> Explored {
     let rules = Rules::without(rules);
