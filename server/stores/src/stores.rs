@@ -28,6 +28,8 @@ const OBJECT_BYTES: u64 = 64 << 20;
 
 /// A read of an Express zone that takes longer is sent to another one, too.
 pub const EXPRESS_HEDGE_AFTER: Duration = Duration::from_millis(50);
+/// An estimate for the footer of a chunk with many small appends.
+const FOOTER_BYTES: usize = 512 << 10;
 
 #[derive(Clone)]
 pub struct Stores {
@@ -47,13 +49,18 @@ impl Stores {
         standard: Option<Zone>,
         disks: Option<Disks>,
         express: Option<&ExpressConfig>,
-        inflight_chunks: usize,
+        (inflight_chunks, chunk_bytes): (usize, usize),
         meta: &Meta,
         env: &Env,
     ) -> Result<Self, WalError> {
         let buffers = env.process.buffers;
+        // A takeover is as parallel as the memory for chunks allows. It reads twice `inflight_chunks` whole.
+        let fitting = |bytes: usize| buffers.chunk_bytes as usize / bytes;
+        let whole_parallel = |zones: usize| fitting(zones * chunk_bytes).max(4);
         let options = WalOptions {
             inflight_chunks,
+            recovery_parallel: fitting(FOOTER_BYTES).clamp(32, 128),
+            recovery_whole_parallel: whole_parallel(1),
             laggard_bytes_max: buffers.chunk_bytes,
             recovery_bytes_max: buffers.chunk_bytes,
             seed: env.random_u128() as u64,
@@ -86,6 +93,7 @@ impl Stores {
                 near: express.near,
                 epoch_gens: Some(Arc::new(RecordedGens(meta.clone()))),
                 hedge_after: EXPRESS_HEDGE_AFTER,
+                recovery_whole_parallel: whole_parallel(express.zones.len()),
                 ..options
             };
             let sources = Sources::new(disks, env);

@@ -37,8 +37,10 @@ pub struct WalOptions {
     pub zone_patience: Duration,
     /// Bytes that are read from an object's end in the hope that its whole footer is among them.
     pub footer_suffix: u64,
-    /// Slots that a recovery reads at a time.
+    /// Footers that a recovery reads at a time.
     pub recovery_parallel: usize,
+    /// The same for whole chunks, each from every zone.
+    pub recovery_whole_parallel: usize,
     /// Bytes of whole chunks that a recovery keeps, so that it does not have to read them twice.
     pub recovery_bytes_max: u64,
     /// Which generations of zones each epoch is written under. Only these count for it. `None` if every epoch is
@@ -65,6 +67,7 @@ impl Default for WalOptions {
             zone_patience: Duration::from_millis(300),
             footer_suffix: 16 << 10,
             recovery_parallel: 32,
+            recovery_whole_parallel: 4,
             recovery_bytes_max: 64 << 20,
             epoch_gens: None,
             seed: 0,
@@ -84,6 +87,7 @@ impl WalOptions {
             ("probe_interval", self.probe_interval.is_zero()),
             ("footer_suffix", self.footer_suffix == 0),
             ("recovery_parallel", self.recovery_parallel == 0),
+            ("recovery_whole_parallel", self.recovery_whole_parallel == 0),
         ];
         match zero.into_iter().find(|(_, is_zero)| *is_zero) {
             Some((name, _)) => Err(WalError::ZeroOption(name)),

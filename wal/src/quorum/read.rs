@@ -18,6 +18,9 @@ use crate::format::{
 use crate::zone::{ReadRange, StoreError, ZoneStore};
 use crate::{DeadKey, Proof};
 
+/// Over all zones.
+const DELETES_PARALLEL: usize = 32;
+
 /// Why a read gave nothing, by remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
@@ -156,7 +159,7 @@ impl Wal {
             .map(|id| Ok(delete(id.key(), Arc::clone(&zone.store))))
             .collect();
         let deleted = stream::iter(deletes)
-            .try_buffer_unordered(options.recovery_parallel.div_ceil(zones))
+            .try_buffer_unordered(DELETES_PARALLEL.div_ceil(zones))
             .try_collect()
             .await;
         if deleted.is_err() {

@@ -1,12 +1,15 @@
 //! Seals: they make sure that a slot never becomes durable.
 
-use futures::StreamExt;
+use std::collections::BTreeSet;
+
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{Epoch, Nonce, ZoneGen};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::read::{Depth, FoundChunk, NoAnswer, SlotContent};
 use super::{Wal, WalInner, ZoneState};
@@ -20,6 +23,38 @@ pub(crate) struct EpochZones<'a> {
     /// Seals that stop a slot for good. Without as many answers nothing is decided.
     pub(crate) seal_quorum: usize,
     rng: Mutex<SmallRng>,
+    /// The numbers of the zones that have failed or been late since their last answer.
+    ailing: watch::Sender<BTreeSet<usize>>,
+}
+
+/// One request to each zone.
+pub(crate) struct Round<'a, F> {
+    ailing: &'a watch::Sender<BTreeSet<usize>>,
+    running: FuturesUnordered<F>,
+    unanswered: BTreeSet<usize>,
+    patience_ends: Instant,
+}
+
+impl<T, F: Future<Output = (usize, T)>> Round<'_, F> {
+    /// The next answer, or `None` after the last. If the caller `has_enough`, `None` also once the other zones have had
+    /// their time. Ailing ones get none, so that a lost zone delays a takeover only once.
+    pub(crate) async fn next(&mut self, has_enough: bool) -> Option<T> {
+        let mut ailing = self.ailing.subscribe();
+        let only_ailing = ailing.wait_for(|it| self.unanswered.is_subset(it)).map(drop);
+        tokio::select! {
+            biased;
+            answer = self.running.next() => {
+                let (zone, answer) = answer?;
+                self.unanswered.remove(&zone);
+                self.ailing.send_if_modified(|it| it.remove(&zone));
+                Some(answer)
+            }
+            _ = timeout_at(self.patience_ends, only_ailing), if has_enough => {
+                self.ailing.send_modify(|it| it.extend(&self.unanswered));
+                None
+            }
+        }
+    }
 }
 
 /// Too many of an epoch's zones were replaced: nobody can know any more what the epoch had.
@@ -64,6 +99,7 @@ impl Wal {
             zones,
             seal_quorum,
             rng: Mutex::new(self.rng(id.channel, id.epoch)),
+            ailing: watch::Sender::default(),
         })
     }
 }
@@ -78,7 +114,23 @@ pub enum SealError {
     LaterRelease(FormatError),
 }
 
-impl EpochZones<'_> {
+impl<'a> EpochZones<'a> {
+    pub(crate) fn round<F: Future>(
+        &self,
+        request: impl Fn(&'a ZoneState) -> F,
+    ) -> Round<'_, impl Future<Output = (usize, F::Output)>> {
+        let numbered = |zone: &&'a ZoneState| {
+            let number = zone.number;
+            request(zone).map(move |answer| (number, answer))
+        };
+        Round {
+            ailing: &self.ailing,
+            running: self.zones.iter().map(numbered).collect(),
+            unanswered: self.zones.iter().map(|zone| zone.number).collect(),
+            patience_ends: Instant::now() + self.inner.options.zone_patience,
+        }
+    }
+
     /// Creates seals in all zones until there are enough, or a chunk is found.
     pub(crate) async fn seal(&self, id: ChunkId, by: Epoch, nonce: Nonce) -> Result<SlotSeal, SealError> {
         let seal = Chunk::seal(ChunkMeta {
@@ -86,28 +138,16 @@ impl EpochZones<'_> {
             kind: ChunkKind::Seal { by },
             nonce,
         });
-        let mut running: FuturesUnordered<_> = self
-            .zones
-            .iter()
-            .map(|zone| self.seal_in_zone(zone, &seal))
-            .collect();
+        let mut round = self.round(|zone| self.seal_in_zone(zone, &seal));
         let (mut seals, mut copies) = (0, 0);
         let mut found = None;
-        let patience_ends = Instant::now() + self.inner.options.zone_patience;
-        loop {
-            tokio::select! {
-                biased;
-                answer = running.next() => match answer {
-                    Some(answer) => match answer? {
-                        SlotContent::Chunk(chunk) => {
-                            copies += 1;
-                            found = found.or(Some(chunk));
-                        }
-                        _ => seals += 1,
-                    },
-                    None => break,
-                },
-                () = sleep_until(patience_ends), if found.is_some() => break,
+        while let Some(answer) = round.next(found.is_some()).await {
+            match answer? {
+                SlotContent::Chunk(chunk) => {
+                    copies += 1;
+                    found = found.or(Some(chunk));
+                }
+                _ => seals += 1,
             }
             if seals >= self.seal_quorum {
                 return Ok(SlotSeal::Sealed);
@@ -144,7 +184,7 @@ impl EpochZones<'_> {
                 ),
             }
             attempt += 1;
-            sleep(self.backoff(attempt)).await;
+            self.pause_after_failure(zone, attempt).await;
         }
     }
 
@@ -168,8 +208,13 @@ impl EpochZones<'_> {
                 Err(error) => self.log(zone, id, attempt, &error),
             }
             attempt += 1;
-            sleep(self.backoff(attempt)).await;
+            self.pause_after_failure(zone, attempt).await;
         }
+    }
+
+    async fn pause_after_failure(&self, zone: &ZoneState, attempt: u32) {
+        self.ailing.send_if_modified(|it| it.insert(zone.number));
+        sleep(self.backoff(attempt)).await;
     }
 
     pub(crate) fn backoff(&self, attempt: u32) -> std::time::Duration {

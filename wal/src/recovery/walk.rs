@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::stream::{self, FuturesUnordered};
+use futures::stream;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, Epoch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use super::run::Recovery;
 use super::{RecoveryError, UnsealedEpoch};
@@ -18,8 +18,6 @@ use crate::quorum::{Depth, EpochZones, FoundChunk, SealError, SlotContent, SlotS
 const LIST_PAGE: usize = if cfg!(test) { 16 } else { 16 << 10 };
 /// The highest slots of a listing that are remembered.
 const LAST_LISTED: usize = 16;
-/// Chunks near the end that are read whole at a time.
-const WHOLE_PARALLEL: usize = 4;
 /// Slots behind the last listed one that are read at a time.
 const BEYOND_PARALLEL: usize = 2;
 
@@ -109,7 +107,7 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
             .buffered(options.recovery_parallel);
         let near_slots = stream::iter(near..beyond)
             .map(gather(Depth::Whole))
-            .buffered(WHOLE_PARALLEL);
+            .buffered(options.recovery_whole_parallel);
         let beyond_slots = stream::iter(beyond..barrier)
             .map(gather(Depth::Whole))
             .buffered(BEYOND_PARALLEL);
@@ -191,19 +189,16 @@ impl Walk<'_> {
 
     /// The highest slots that the zones list, among those that answer in time. This is only a hint.
     async fn last_listed(&self) -> BTreeSet<u64> {
-        let mut lists: FuturesUnordered<_> = self.zones.zones.iter().map(|zone| self.list(zone)).collect();
-        let patience_ends = Instant::now() + self.zones.inner.options.zone_patience;
-        let mut highest = BTreeSet::new();
-        loop {
-            tokio::select! {
-                biased;
-                answer = lists.next() => match answer {
-                    Some(answer) => highest.extend(answer.into_iter().flatten()),
-                    None => return highest,
-                },
-                () = sleep_until(patience_ends), if !highest.is_empty() => return highest,
-            }
+        let mut lists = self.zones.round(|zone| self.list(zone));
+        let (mut highest, mut answers) = (BTreeSet::new(), 0);
+        while let Some(answer) = lists
+            .next(!highest.is_empty() || answers >= self.zones.seal_quorum)
+            .await
+        {
+            answers += usize::from(answer.is_some());
+            highest.extend(answer.into_iter().flatten());
         }
+        highest
     }
 
     /// The highest slots that the zone lists. `None` if it did not answer.
@@ -232,13 +227,7 @@ impl Walk<'_> {
     /// enough and the others have had their time.
     async fn gather(&self, slot: u64, depth: Depth) -> Result<Gathered, SealError> {
         let id = self.id(slot);
-        let mut asked: FuturesUnordered<_> = self
-            .zones
-            .zones
-            .iter()
-            .map(|zone| self.zones.ask(zone, id, depth))
-            .collect();
-        let patience_ends = Instant::now() + self.zones.inner.options.zone_patience;
+        let mut asked = self.zones.round(|zone| self.zones.ask(zone, id, depth));
         let mut gathered = Gathered::default();
         loop {
             let answers = gathered.copies + gathered.seals + gathered.absent;
@@ -247,18 +236,14 @@ impl Walk<'_> {
             if decided {
                 return Ok(gathered);
             }
-            tokio::select! {
-                biased;
-                answer = asked.next() => match answer.transpose()? {
-                    Some(SlotContent::Chunk(found)) => {
-                        gathered.copies += 1;
-                        gathered.found = gathered.found.take().or(Some(found));
-                    }
-                    Some(SlotContent::Seal) => gathered.seals += 1,
-                    Some(SlotContent::Absent) => gathered.absent += 1,
-                    None => return Ok(gathered),
-                },
-                () = sleep_until(patience_ends), if answers >= self.zones.seal_quorum => return Ok(gathered),
+            match asked.next(answers >= self.zones.seal_quorum).await.transpose()? {
+                Some(SlotContent::Chunk(found)) => {
+                    gathered.copies += 1;
+                    gathered.found = gathered.found.take().or(Some(found));
+                }
+                Some(SlotContent::Seal) => gathered.seals += 1,
+                Some(SlotContent::Absent) => gathered.absent += 1,
+                None => return Ok(gathered),
             }
         }
     }

@@ -35,7 +35,14 @@ pub(super) async fn open(
     let standard = waiting::logged("opening the store", causes, standard).await?;
     let disks = membership.disks(data_dir, &log, space, &context.tasks.runner().token(Phase::Last));
     let (express, env) = (config.express.as_ref(), &context.env);
-    let mut stores = Stores::new(standard, disks, express, config.inflight_chunks, meta, env)?;
+    let mut stores = Stores::new(
+        standard,
+        disks,
+        express,
+        (config.inflight_chunks, config.chunk_bytes),
+        meta,
+        env,
+    )?;
     stores.segments = stores.segments.within(space);
     Ok(stores)
 }

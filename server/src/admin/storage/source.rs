@@ -284,7 +284,7 @@ impl Here {
             standard,
             None,
             config.express.as_ref(),
-            config.inflight_chunks,
+            (config.inflight_chunks, config.chunk_bytes),
             meta,
             env,
         )?;

@@ -35,6 +35,27 @@ async fn every_zone_may_be_dark_while_everything_acknowledged_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_silent_zone_delays_a_recovery_once_and_a_refusing_one_not_at_all() {
+    for (cut, waits) in [(Cut::Refusing, 0), (Cut::Silent, 1)] {
+        for written in [0, 5] {
+            let cell = Cell::new(3, 2);
+            let group = Group::new(&cell);
+            first_owner(&cell).write(written).await;
+            cell.faults[0].cut(cut);
+            group.assign(true);
+            let began = tokio::time::Instant::now();
+            assert_eq!(recovered(&cell, &group).await.seqs.len() as u64, written);
+            let took = began.elapsed();
+            let patience = cell.wal.options().zone_patience;
+            assert!(
+                took < patience * (waits + 1),
+                "{cut:?}, {written} chunks: {took:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_zone_that_was_replaced_by_a_blank_one_does_not_count() {
     let cell = Cell::new(3, 2);
     let group = Group::new(&cell);
