@@ -55,6 +55,20 @@ bugs! {
     RefusalBeforeDurable => "refusal-before-durable",
     /// Reads and tails are answered while the lease runs, and not after.
     AnswerWithoutLease => "answer-without-lease",
+    /// An owner answers at once only while its lease is fresh.
+    AnswerOnLongLease => "answer-on-long-lease",
+    /// A held answer waits for the grant of a heartbeat that was sent after it was made.
+    HeldByEarlierGrant => "held-by-earlier-grant",
+    /// Only followers get records on a lease that is not fresh.
+    FirstReadAsFollower => "first-read-as-follower",
+    /// A suspect is expired only when its last grant is no longer fresh.
+    SuspectExpiredAtOnce => "suspect-expired-at-once",
+    /// An owner of the previous release is never expired early.
+    ShortWaitBeforeVersion => "short-wait-before-version",
+    /// A node does not count its own stall as the silence of others.
+    OwnStallCounts => "own-stall-counts",
+    /// An early election needs a majority that suspects the leader at the same time.
+    OneVoterElects => "one-voter-elects",
     /// A lease runs from the moment that it was asked for, and not from when its grant came.
     LeaseFromGrant => "lease-from-grant",
     /// A lease is granted after leadership was confirmed, and not by who led once.

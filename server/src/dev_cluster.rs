@@ -167,7 +167,6 @@ fn start(
         .args(["--cluster-addr", &cluster(number).to_string()])
         .arg("--cluster-plain")
         .args(["--zone", &format!("zone-{number}")])
-        .args(["--election-timeout", "1s"])
         .args(["--http-addr", &http.to_string()])
         .arg("--data-dir")
         .arg(node_dir(data_dir, number))

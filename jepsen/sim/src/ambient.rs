@@ -8,6 +8,7 @@ use millrace_server_base::env::Ambient;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
 
 use crate::trace;
 
@@ -30,6 +31,23 @@ struct Inner {
     up: Duration,
     /// What its clocks gain, in millionths.
     drift_ppm: i64,
+    suspended: Mutex<Suspended>,
+    /// Set when it is to be suspended.
+    suspension: watch::Sender<Duration>,
+}
+
+/// For how long a machine was suspended. No time of the run has passed meanwhile.
+#[derive(Default)]
+struct Suspended {
+    total: Duration,
+    /// The step of the last suspension, and its length.
+    last: Option<(Duration, Duration)>,
+}
+
+impl Suspended {
+    fn add(&mut self, time: Duration) {
+        (self.total, self.last) = (self.total + time, Some((trace::step(), time)));
+    }
 }
 
 impl Machine {
@@ -44,6 +62,8 @@ impl Machine {
             rng: Mutex::new(rng),
             up,
             drift_ppm,
+            suspended: Mutex::default(),
+            suspension: watch::Sender::default(),
         }))
     }
 
@@ -52,8 +72,36 @@ impl Machine {
         self.0.skew_ms.fetch_add(by_ms, Ordering::SeqCst);
     }
 
+    /// Takes effect at the next step of its process.
+    pub fn suspend(&self, time: Duration) {
+        self.0.suspension.send_replace(time);
+    }
+
+    /// Runs beside each process, whose timers it moves. Never returns.
+    pub async fn suspend_when_told(&self) {
+        let mut suspension = self.0.suspension.subscribe();
+        // The sender is in `self`.
+        while suspension.changed().await.is_ok() {
+            let time = *suspension.borrow();
+            self.0.suspended.lock().add(time);
+            tokio::time::advance(time).await;
+        }
+    }
+
+    /// The time of the run, and that of its suspensions.
+    fn elapsed(&self) -> Duration {
+        let suspended = self.0.suspended.lock();
+        match suspended.last {
+            // For the rest of that step, the host's time includes the jump of its timers.
+            Some((step, time)) if step == trace::step() && trace::now() >= step + time => {
+                trace::now() + suspended.total - time
+            }
+            _ => trace::now() + suspended.total,
+        }
+    }
+
     fn gained(&self) -> i64 {
-        let elapsed = i64::try_from(trace::now().as_micros()).unwrap_or(i64::MAX);
+        let elapsed = i64::try_from(self.elapsed().as_micros()).unwrap_or(i64::MAX);
         elapsed / 1_000 * self.0.drift_ppm / 1_000
     }
 }
@@ -76,7 +124,7 @@ pub fn who_told(ms: u64) -> u64 {
 
 impl Ambient for Machine {
     fn now_ms(&self) -> u64 {
-        let elapsed = i64::try_from(trace::now().as_millis()).unwrap_or(i64::MAX);
+        let elapsed = i64::try_from(self.elapsed().as_millis()).unwrap_or(i64::MAX);
         let now = BEGAN_MS + elapsed + self.gained() / 1_000 + self.0.skew_ms.load(Ordering::SeqCst);
         let now = u64::try_from(now).unwrap_or(0);
         now / MACHINES * MACHINES + self.0.number % MACHINES
@@ -85,7 +133,7 @@ impl Ambient for Machine {
     fn boot(&self) -> Duration {
         let gained = self.gained();
         let by = Duration::from_micros(gained.unsigned_abs());
-        let up = self.0.up + trace::now();
+        let up = self.0.up + self.elapsed();
         if gained < 0 {
             up.saturating_sub(by)
         } else {

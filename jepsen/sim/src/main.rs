@@ -16,6 +16,7 @@ mod elastic;
 mod erasure;
 mod events;
 mod expiry;
+mod false_alarm;
 mod faults;
 mod findings;
 mod haste;

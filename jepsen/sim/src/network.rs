@@ -1,6 +1,6 @@
 //! Connections over the simulated network, as nodes and clients make them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -32,6 +32,8 @@ pub struct Wires {
     lines: Arc<Mutex<Vec<Weak<Line>>>>,
     lags: Arc<Mutex<BTreeMap<(IpAddr, IpAddr), Lag>>>,
     barred: Arc<Mutex<BTreeMap<SocketAddr, Barrier>>>,
+    /// From which host to which.
+    refused: Arc<Mutex<BTreeSet<(IpAddr, IpAddr)>>>,
     aliases: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
 
@@ -88,6 +90,7 @@ impl Wires {
             lines: Arc::default(),
             lags: Arc::default(),
             barred: Arc::default(),
+            refused: Arc::default(),
             aliases: Arc::default(),
         }
     }
@@ -105,7 +108,9 @@ impl Wires {
         });
         let stream = TcpStream::connect(resolved.as_deref().unwrap_or(address)).await?;
         let barrier = self.barred.lock().get(&stream.peer_addr()?).copied();
-        match barrier {
+        let hosts = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        let is_refused = self.refused.lock().contains(&hosts);
+        match barrier.or(is_refused.then_some(Barrier::Refuses)) {
             None => self.wire(stream),
             Some(Barrier::Refuses) => Err(io::ErrorKind::ConnectionRefused.into()),
             Some(Barrier::Drops) => {
@@ -123,6 +128,16 @@ impl Wires {
             if ends.contains(&(port.ip(), port.port())) {
                 line.cut();
             }
+        }
+    }
+
+    /// Connections between the two hosts break and new ones are refused, or no longer.
+    pub fn refuse(&self, (a, b): (IpAddr, IpAddr), is_refused: bool) {
+        if is_refused {
+            self.refused.lock().extend([(a, b), (b, a)]);
+            self.reset((a, b));
+        } else {
+            self.refused.lock().retain(|it| *it != (a, b) && *it != (b, a));
         }
     }
 

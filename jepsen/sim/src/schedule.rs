@@ -50,6 +50,8 @@ pub enum Whom {
     /// An owner that does not lead.
     Follower,
     Leader,
+    /// Of the members that do not lead, the one with this place, from 1 on.
+    OtherVoter(usize),
     /// Who neither leads nor owns the first stream that is in use.
     Bystander,
     /// The owner of the channel that a stream is leaving, or that is being retired. Before the first of these, the owner.
@@ -77,6 +79,12 @@ impl Whom {
             Self::Worker => guest(nodes, Role::Worker).or_else(|| owner(nodes, None)),
             Self::Cache => guest(nodes, Role::Cache).or_else(|| owner(nodes, None)),
             Self::Follower => owner(nodes, leader(nodes)),
+            Self::OtherVoter(place) => {
+                let numbers = members(nodes).iter().map(|node| node.number);
+                numbers
+                    .filter(|number| Some(*number) != leader(nodes))
+                    .nth(place - 1)
+            }
             Self::Bystander => {
                 let busy = [leader(nodes), owner(nodes, None)];
                 let mut numbers = members(nodes).iter().map(|node| node.number);

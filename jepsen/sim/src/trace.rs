@@ -54,6 +54,11 @@ fn runtime() -> Option<String> {
     Some(runtime.id().to_string())
 }
 
+/// When the step under way began.
+pub fn step() -> Duration {
+    STEP.get()
+}
+
 /// Says what the time is between hosts.
 pub fn set_step(now: Duration) {
     STEP.set(now);

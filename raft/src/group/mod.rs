@@ -17,6 +17,7 @@
 //!   Later members are added, and the leader keeps the log that they need to catch up (`purge`).
 //! - **Versions.** What a member of an earlier release may not know does not get into the log before the version of the
 //!   cluster allows for it (`upgrade`). Both the member that is asked and the leader see to that.
+//! - **Failures.** Voters replace a leader that they suspect without waiting for a timeout (`suspicion`).
 //! - **Standalone.** A node without a persistent disk has the same handle but no consensus (`standalone`).
 //! - **Threads.** Consensus has its own (`runtime`), so that the load of requests cannot starve heartbeats. Every
 //!   method may be called from any runtime.
@@ -38,9 +39,10 @@ mod sequencer;
 mod serve;
 mod slot;
 mod standalone;
+mod suspicion;
 mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -60,6 +62,7 @@ use self::linearizer::Reader;
 use self::router::Router;
 use self::runtime::StopOnDrop;
 use self::standalone::Standalone;
+use self::suspicion::{Detector, Suspicions};
 use crate::error::MetaError;
 use crate::identity::{Identity, PeerAddress};
 use crate::knowledge::Knowledge;
@@ -79,6 +82,7 @@ pub use self::router::Leadership;
 pub use self::runtime::GroupRuntime;
 pub use self::slot::MemberSlot;
 pub use self::standalone::{Log, StandaloneOptions};
+pub use self::suspicion::Suspect;
 pub use self::upgrade::{Asked, StartStep, Upgrade};
 pub use crate::bucket::{Clock, StoreLease, StoreLog, Thresholds};
 pub use crate::store::blocking::Blocking;
@@ -102,6 +106,7 @@ struct Shared {
     incarnation: Mutex<Option<Incarnation>>,
     /// See [`Meta::rank_successors`].
     successor_ranks: Mutex<BTreeMap<NodeId, u8>>,
+    suspicions: Suspicions,
     proposals: mpsc::Sender<Proposed>,
     timing: Timing,
     blocking: Blocking,
@@ -186,8 +191,22 @@ impl Meta {
         let (core, identity) = (started.core, started.identity);
         let (proposals, proposed) = mpsc::channel(queue);
         let (readers, reading) = mpsc::channel(queue);
-        let (router, follow) = Router::new(core.raft().clone(), transport, started.book, started.contact);
+        let (router, follow) = Router::new(
+            core.raft().clone(),
+            transport,
+            started.book,
+            started.contact.clone(),
+        );
         core.spawn(follow);
+        let suspicions = Suspicions::default();
+        let detector = Detector {
+            router: router.clone(),
+            contact: started.contact,
+            state: StateReader::new(started.machine.state()),
+            suspicions: suspicions.clone(),
+            timing,
+        };
+        core.spawn(detector.run(started.machine.channels()));
         core.spawn(batcher::run(router.clone(), proposed));
         core.spawn(linearizer::run(router.clone(), timing.propose_timeout, reading));
         let (confirmers, confirming) = mpsc::channel(queue);
@@ -213,6 +232,7 @@ impl Meta {
             identity,
             incarnation: Mutex::default(),
             successor_ranks: Mutex::default(),
+            suspicions,
             proposals,
             timing,
             blocking,
@@ -408,6 +428,17 @@ impl Meta {
             Engine::Consensus(consensus) => consensus.router.leadership(),
             Engine::Standalone(standalone) => standalone.leadership(),
         }
+    }
+
+    /// Follows the processes that seem to be gone: owners of channels on the leader, and the leader on other voters. They
+    /// may still run.
+    pub fn suspects(&self) -> watch::Receiver<BTreeSet<Suspect>> {
+        self.shared.suspicions.subscribe()
+    }
+
+    /// A heartbeat of this process has arrived, so it is no suspect.
+    pub fn heard_from(&self, node: NodeId, incarnation: Incarnation) {
+        self.shared.suspicions.heartbeat(node, Some(incarnation));
     }
 
     /// For a group of one that no member will join. It needs no elections and no heartbeats, so their timers stop,

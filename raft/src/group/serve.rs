@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_metadata::codec::DecodeError;
@@ -13,7 +14,7 @@ use crate::change::Change;
 use crate::codec::forward;
 use crate::error::MetaError;
 use crate::identity::{Caller, Fenced, Introduction, Known};
-use crate::network::{self, Call, IncomingSnapshot};
+use crate::network::{self, Call, IncomingSnapshot, LeaderWatch};
 use crate::outcome::Undone;
 
 impl Meta {
@@ -31,6 +32,7 @@ impl Meta {
                     consensus.core.raft(),
                     &self.shared.machine,
                     &consensus.followed,
+                    self,
                     call,
                     request,
                 )
@@ -210,6 +212,18 @@ impl Meta {
     /// This member.
     pub fn node(&self) -> NodeId {
         self.shared.identity.node
+    }
+}
+
+impl LeaderWatch for Meta {
+    fn heard(&self, leader: NodeId) {
+        self.shared.suspicions.heartbeat(leader, None);
+    }
+
+    fn trusts(&self, leader: NodeId, followed_ago: Duration) -> bool {
+        leader != self.node()
+            && followed_ago < self.shared.timing.election_timeout_max
+            && !self.shared.suspicions.suspects(leader)
     }
 }
 

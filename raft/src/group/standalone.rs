@@ -145,6 +145,7 @@ async fn open(options: StandaloneOptions) -> Result<Meta, MetaError> {
         },
         incarnation: Mutex::default(),
         successor_ranks: Default::default(),
+        suspicions: Default::default(),
         proposals,
         timing: options.timing,
         blocking: options.blocking,

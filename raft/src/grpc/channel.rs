@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use http::Uri;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
@@ -85,6 +85,7 @@ struct Inner {
     shared: Arc<Shared>,
     signer: Signer,
     link: Mutex<Link>,
+    disconnected: Arc<Notify>,
 }
 
 type Attempt = JoinHandle<Result<SendRequest<Body>, Lost>>;
@@ -113,6 +114,7 @@ impl Channel {
             shared,
             signer,
             link: Mutex::default(),
+            disconnected: Arc::default(),
         };
         Self {
             inner: Arc::new(inner),
@@ -122,6 +124,11 @@ impl Channel {
     /// For a caller that gives up on [`Self::ready`] before the attempt has failed.
     pub(super) fn log_failure(&self, why: &str) {
         self.inner.log_failure(why);
+    }
+
+    /// Resolves when a connection ends after this call.
+    pub(super) async fn disconnected(&self) {
+        self.inner.disconnected.notified().await;
     }
 
     /// Connects if there is no connection. Afterwards a request is sent without waiting.
@@ -221,9 +228,11 @@ impl Inner {
             .handshake(TokioIo::new(millrace_relay::Corked::new(io)))
             .await;
         let (mut sender, connection) = handshake.map_err(Lost::not_sent)?;
+        let disconnected = self.disconnected.clone();
         millrace_relay::spawn(async move {
             // Requests hear for themselves how the connection ended.
             let _ = connection.await;
+            disconnected.notify_waiters();
         });
         sender.ready().await.map_err(Lost::not_sent)?;
         // A connection counts once an answer came back on it, whichever: requests on a connection that nobody serves

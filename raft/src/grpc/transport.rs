@@ -153,6 +153,10 @@ impl Transport for GrpcTransport {
         }
     }
 
+    async fn disconnected(&self, peer: &Peer) {
+        self.channel(peer).disconnected().await;
+    }
+
     async fn send_snapshot(
         &self,
         peer: &Peer,

@@ -43,6 +43,10 @@ impl Contact {
         self.state.lock().answered_at.insert(node, Instant::now());
     }
 
+    pub fn answered_at(&self, node: u64) -> Option<Instant> {
+        self.state.lock().answered_at.get(&node).copied()
+    }
+
     pub fn has_quorum(&self) -> bool {
         let state = self.state.lock();
         let is_heard = |node: &&u64| {

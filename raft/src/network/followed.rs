@@ -61,6 +61,12 @@ impl Followed {
         self.0.lock().newest.is_none()
     }
 
+    /// How long ago this member last followed `leader`. `None` unless that is the newest one.
+    pub fn ago(&self, leader: LeaderId) -> Option<Duration> {
+        let (newest, at) = self.0.lock().newest?;
+        (newest == leader).then(|| at.elapsed())
+    }
+
     /// For how long this member has followed nobody but `leader`.
     pub fn others_ago(&self, leader: LeaderId) -> Duration {
         self.0.lock().others(leader).elapsed()

@@ -1,7 +1,10 @@
 //! Requests of other members to this one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::NodeId;
 use millrace_metadata::codec::DecodeError;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::refused::Refused;
@@ -17,11 +20,19 @@ use crate::store::machine::{Machine, offer};
 use crate::store::snapshot::Receiver;
 use crate::types::{TypeConfig, Vote};
 
+/// This member's failure detection.
+pub trait LeaderWatch: Sync {
+    fn heard(&self, leader: NodeId);
+    /// Whether this member is against replacing the leader whose last request came so long ago.
+    fn trusts(&self, leader: NodeId, followed_ago: Duration) -> bool;
+}
+
 /// Answers a request of the consensus itself. Bytes that are no request are refused, and change nothing.
 pub async fn serve_raft(
     raft: &Raft,
     machine: &Machine,
     followed: &Followed,
+    watch: &impl LeaderWatch,
     call: Call,
     request: &[u8],
 ) -> Result<Vec<u8>, MetaError> {
@@ -34,6 +45,7 @@ pub async fn serve_raft(
             let request = request.map_err(bad)?;
             let (leader, last) = (request.vote.leader_id, rpc::last_log_id(&request));
             followed.follow(leader);
+            watch.heard(NodeId(leader.node_id));
             let answer = match raft.append_entries(request).await.map_err(closed)? {
                 Ok(matching) if matching == last => Appended::Success,
                 Ok(matching) => Appended::Partial(matching),
@@ -52,6 +64,11 @@ pub async fn serve_raft(
         Call::PreVote => {
             let request = vote_request(raft, request).await?;
             let mut answer = raft.pre_vote(request.clone()).await.map_err(closed)?;
+            // openraft's own refusal is off if this member has suspected the leader earlier in the term.
+            let leader = answer.vote.leader_id;
+            let is_trusted = |ago| answer.vote.committed && watch.trusts(NodeId(leader.node_id), ago);
+            answer.vote_granted &=
+                !followed.ago(leader).is_some_and(is_trusted) || planted(Bug::OneVoterElects);
             // After a start, openraft honors the lease of its last leader, even against that leader's own pre-vote. A
             // restart of all nodes would take twice as long. The vote itself has this exception already.
             answer.vote_granted |= followed.is_fresh()

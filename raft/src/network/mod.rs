@@ -27,7 +27,7 @@ use parking_lot::RwLock;
 pub(crate) use self::contact::Contact;
 pub(crate) use self::followed::Followed;
 pub use self::inbound::IncomingSnapshot;
-pub(crate) use self::inbound::{receive_snapshot, serve_raft};
+pub(crate) use self::inbound::{LeaderWatch, receive_snapshot, serve_raft};
 pub(crate) use self::outbound::Network;
 pub(crate) use self::transfers::{Stage, Transfers};
 
@@ -119,6 +119,11 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         request: Vec<u8>,
         timeout: Duration,
     ) -> Result<Vec<u8>, TransportError>;
+
+    /// Resolves when the connection that [`Self::call`] uses for the peer ends. Never, without connections.
+    async fn disconnected(&self, _peer: &Peer) {
+        std::future::pending().await
+    }
 
     /// Takes a snapshot to the [`crate::group::Meta::receive_snapshot`] of a peer, on a connection where it does not
     /// delay calls, and brings back the answer. There is no limit on the whole, but an attempt fails if nothing moves

@@ -36,6 +36,7 @@ pub mod gate;
 pub mod gc;
 mod grouping;
 pub mod handle;
+mod held_answers;
 pub mod index;
 pub mod lease;
 pub mod loads;

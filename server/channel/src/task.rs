@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId};
+use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId};
 use millrace_metadata::command::{ActivateStream, DeactivateStream};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::StreamRecord;
@@ -47,6 +47,7 @@ use super::speculation::{Router, Verdict};
 use super::state::{ChannelState, Effect};
 use super::stats::ChannelStats;
 use super::streamlet::{Streamlet, StreamletStart};
+use crate::held_answers::{Answer, HeldAnswers};
 use crate::lease::Lease;
 use crate::watching::Watching;
 
@@ -128,6 +129,7 @@ pub struct Waiting {
     /// For streams that are [arriving](ChannelState::is_arriving). Appends need not wait.
     arriving: Vec<Request>,
     jobs: JoinSet<JobDone>,
+    answers: HeldAnswers,
     pub(super) resting: Resting,
     pub(super) deleted: Deleted,
 }
@@ -198,6 +200,8 @@ enum Event {
     Deadline,
     /// Nothing else is to be done, and more frames are in memory than the bound allows.
     Evict,
+    /// The lease has decided about held answers.
+    Lease,
     /// Some channel may have another owner.
     Channels,
     /// A new queue may have to learn of unflushed records.
@@ -291,6 +295,7 @@ impl ChannelTask {
                     self.go_on_with_arrived(now);
                 }
                 Event::Evict => self.state.evict(),
+                Event::Lease => self.waiting.answers.release(&self.lease),
                 Event::Deadline | Event::Queues => {}
                 Event::Channels if planted(Bug::WithdrawnInAnyEpoch) => {}
                 Event::Channels => {
@@ -344,6 +349,7 @@ impl ChannelTask {
             Some(written) = self.written.recv() => Event::Written(written),
             Some(done) = self.waiting.jobs.join_next() => Event::Job(done.unwrap_or(JobDone::Nothing)),
             Some(outcome) = self.flushing.next() => Event::Flushed(outcome),
+            () = self.waiting.answers.decided(&self.lease) => Event::Lease,
             Ok(()) = channels.changed() => Event::Channels,
             () = stopped => Event::Stop,
             () = alarm => Event::Deadline,
@@ -444,14 +450,10 @@ impl ChannelTask {
                 } else {
                     self.state.check_tail(stream, now)
                 };
-                let leased = tail.and_then(|tail| {
-                    if self.lease.is_valid() {
-                        Ok(tail)
-                    } else {
-                        Err(Refusal::NoLease)
-                    }
-                });
-                let _ = reply.send(leased);
+                match tail {
+                    Ok(tail) => self.waiting.answers.send(&self.lease, Answer::Tail(reply, tail)),
+                    Err(refusal) => drop(reply.send(Err(refusal))),
+                }
             }
             Request::Refresh { stream, reply, .. } => {
                 match self.record(stream) {
@@ -640,31 +642,36 @@ impl ChannelTask {
 
     pub(super) fn carry_out(&mut self) {
         self.usage.appended(self.state.appended());
+        let closed = self.answer();
+        self.watching.report(&mut self.state);
+        self.close_deleted(closed);
+    }
+
+    /// Sends or holds the answers that the state has made. Returns the streamlets that it has closed.
+    fn answer(&mut self) -> Vec<(StreamId, StreamletId)> {
+        let (held, lease) = (&mut self.waiting.answers, &self.lease);
         let mut closed = Vec::new();
         for effect in self.state.take_effects() {
             match effect {
-                // A requester that went away has no use for the answer.
                 Effect::Append(reply, Err(refusal)) if refusal.is_condition() => {
-                    drop(reply.send(Err(leased(&self.lease, refusal))));
+                    held.send(lease, Answer::FailedCondition(reply, refusal));
                 }
+                // A requester that went away has no use for the answer.
                 Effect::Append(reply, answer) => drop(reply.send(answer)),
+                Effect::Followed(reply, answer) if lease.is_valid() => {
+                    self.stats.read_answered(&answer);
+                    drop(reply.send(Ok(answer)));
+                }
+                Effect::Followed(reply, _) => drop(reply.send(Err(Refusal::NoLease))),
                 Effect::Read(reply, Ok(answer)) => {
-                    let answer = if self.lease.is_valid() {
-                        Ok(answer)
-                    } else {
-                        Err(Refusal::NoLease)
-                    };
-                    if let Ok(answer) = &answer {
-                        self.stats.read_answered(answer);
-                    }
-                    drop(reply.send(answer));
+                    self.stats.read_answered(&answer);
+                    held.send(lease, Answer::Read(reply, answer));
                 }
                 Effect::Read(reply, answer) => drop(reply.send(answer)),
                 Effect::Closed { stream, streamlet } => closed.push((stream, streamlet)),
             }
         }
-        self.watching.report(&mut self.state);
-        self.close_deleted(closed);
+        closed
     }
 
     /// Opens the streams that the metadata have here and that no request has reached, so that they become dormant like
@@ -772,14 +779,10 @@ impl ChannelTask {
     async fn end(mut self, ended: Ended) -> Ended {
         self.writer.close();
         self.state.stop();
-        for effect in self.state.take_effects() {
-            match effect {
-                Effect::Append(reply, answer) => drop(reply.send(answer)),
-                Effect::Read(reply, answer) => drop(reply.send(answer)),
-                // The next owner finds the deletion in the metadata and closes the streamlet.
-                Effect::Closed { .. } => {}
-            }
-        }
+        // The next owner finds deletions in the metadata and closes their streamlets.
+        self.answer();
+        self.waiting.answers.release(&self.lease);
+        self.waiting.answers.refuse_all();
         self.departures.end();
         while let Some(append) = self.waiting.appends.next() {
             Request::Append(append).refuse(Refusal::Stopped);
@@ -804,15 +807,6 @@ impl ChannelTask {
 
 fn frame_len_max(append: &Append) -> u64 {
     (FRAME_HEADER_LEN + append.batch.encoded_len_max()) as u64
-}
-
-/// A refusal that tells of the stream's state, if the lease allows that.
-fn leased(lease: &Lease, refusal: Refusal) -> Refusal {
-    if lease.is_valid() {
-        refusal
-    } else {
-        Refusal::NoLease
-    }
 }
 
 fn refuse_all(requests: Vec<Request>, refusal: &Refusal) {

@@ -93,13 +93,17 @@ impl HeartbeatTask {
         let mut draining = false;
         // Asked instead of the leader that this node knows.
         let mut whom = None;
+        // After a failure, only the retry timer or news of a leader cause the next attempt.
+        let mut was_granted = false;
         loop {
             if left_behind.borrow().is_some() {
                 stop.cancelled().await;
                 return Ok(());
             }
+            let mut is_early = false;
             tokio::select! {
                 _ = beats.tick() => {}
+                () = self.lease.wants_heartbeat(), if was_granted => is_early = true,
                 // There may be a channel to take over, or another leader that knows nothing of this node yet.
                 Ok(()) = channels.changed() => {}
                 Ok(()) = leadership.changed() => whom = None,
@@ -108,6 +112,7 @@ impl HeartbeatTask {
                 Ok(()) = left_behind.changed() => {}
                 () = stop.cancelled() => return Ok(()),
             }
+            was_granted = false;
             draining = self.lifecycle.is_draining();
             is_unprobed = is_unprobed && probes.is_unprobed(&self.meta);
             // This task has threads of its own. If those of the channels hang, the lease must run out, so that other nodes
@@ -116,8 +121,13 @@ impl HeartbeatTask {
                 continue;
             }
             let asked = self.lease.ask();
-            // Without them, the report shows a backlog.
-            let renewals = self.ttls.overdue_renewals().unwrap_or_default();
+            let renewals = if is_early {
+                // The leader would commit them before it answers.
+                Vec::new()
+            } else {
+                // Without them, the report shows a backlog.
+                self.ttls.overdue_renewals().unwrap_or_default()
+            };
             let request = self.request(&mut rates, is_unprobed, &replica, &renewals);
             let tells = draining;
             let answer = tokio::select! {
@@ -137,7 +147,7 @@ impl HeartbeatTask {
                     if self.clock.earlier_ms().is_none() {
                         beats.reset_after(every.min(CLOCK_RETRY));
                     }
-                    silent = false;
+                    (silent, was_granted) = (false, true);
                     if tells {
                         self.registration.departure_is_known();
                     }

@@ -13,10 +13,11 @@ use millrace_api::id::NodeId;
 use millrace_metadata::command::{RegisterFrontend, RegisterNode, RegisterWorker, SetDuties};
 use millrace_metadata::query::Duties;
 use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{GroupRuntime, Meta};
 use millrace_server_base::clock::CellClock;
-use millrace_server_base::config::Role;
+use millrace_server_base::config::{LeaseTiming, Role};
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
@@ -151,7 +152,13 @@ impl Registrations {
 
     /// One registration. `true` when it ended because it was to stop.
     async fn live(&self, incarnation: Incarnation, stop: &CancellationToken) -> bool {
-        let lease = Lease::granted_by_leader(self.env.ambient.clone(), self.margin);
+        // The leader relies on what the release says.
+        let fresh_for = if self.env.release.version_max.has(Feature::FreshLeases) {
+            LeaseTiming::FRESH
+        } else {
+            Duration::MAX
+        };
+        let lease = Lease::granted_by_leader(self.env.ambient.clone(), self.margin, fresh_for);
         self.parts.channels.set_lease(lease.clone());
         let registration = Registration::new(self.node, incarnation);
         let parts = Parts {

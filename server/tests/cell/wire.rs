@@ -31,6 +31,8 @@ struct State {
     cut: BTreeSet<(usize, usize)>,
     /// What others send there waits in the same way.
     deaf: BTreeSet<SocketAddr>,
+    /// Connections from and to these nodes fail.
+    refused: BTreeSet<usize>,
     waiting: Vec<Waker>,
 }
 
@@ -58,6 +60,11 @@ impl Wire {
         }
     }
 
+    /// To the others, the node has crashed: its connections fail when they are used, and new ones are refused.
+    pub fn refuse(&self, node: usize) {
+        self.state().refused.insert(node);
+    }
+
     /// Nothing gets there any more on connections that others make. What the node itself asks for it gets.
     pub fn deafen(&self, addr: SocketAddr) {
         self.state().deaf.insert(addr);
@@ -68,16 +75,26 @@ impl Wire {
         let mut state = self.state();
         state.cut.clear();
         state.deaf.clear();
+        state.refused.clear();
         for waker in state.waiting.drain(..) {
             waker.wake();
         }
     }
 
     /// Ready when something sent by `from` gets to `to`, over a connection that was made to this address.
-    fn poll_passes(&self, from: usize, to: usize, addr: SocketAddr, cx: &Context<'_>) -> Poll<()> {
+    fn poll_passes(
+        &self,
+        from: usize,
+        to: usize,
+        addr: SocketAddr,
+        cx: &Context<'_>,
+    ) -> Poll<io::Result<()>> {
         let mut state = self.state();
+        if state.refused.contains(&from) || state.refused.contains(&to) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionRefused.into()));
+        }
         if !state.cut.contains(&(from, to)) && !state.deaf.contains(&addr) {
-            return Poll::Ready(());
+            return Poll::Ready(Ok(()));
         }
         state.waiting.push(cx.waker().clone());
         Poll::Pending
@@ -195,7 +212,7 @@ impl Network for World {
             let back = self.wire.poll_passes(to, self.node, addr, cx);
             if there.is_ready() { back } else { there }
         };
-        std::future::poll_fn(there_and_back).await;
+        std::future::poll_fn(there_and_back).await?;
         let inner = self.inner.network.connect(address).await?;
         Ok(Box::new(Connection {
             inner,
@@ -222,14 +239,14 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        std::task::ready!(self.wire.poll_passes(self.to, self.from, self.addr, cx));
+        std::task::ready!(self.wire.poll_passes(self.to, self.from, self.addr, cx))?;
         Pin::new(&mut self.inner).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        std::task::ready!(self.wire.poll_passes(self.from, self.to, self.addr, cx));
+        std::task::ready!(self.wire.poll_passes(self.from, self.to, self.addr, cx))?;
         Pin::new(&mut self.inner).poll_write(cx, bytes)
     }
 

@@ -401,6 +401,25 @@ async fn an_append_is_a_use_until_its_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn clients_have_the_whole_grace_to_return_after_a_quick_failover() {
+    for after_leader in [0, 1] {
+        let cell = crate::failover::default_cell().await;
+        // Past the grace after the start.
+        wait(70).await;
+        let victim = (cell.leader().await + after_leader) % 3;
+        let other = (victim + 1) % 3;
+        create(cell.running(other), "left", 3).await;
+        cell.wire.refuse(victim);
+        wait(35).await;
+        assert!(!is_deleted(cell.running(other), "left"));
+        wait(15).await;
+        assert!(is_deleted(cell.running(other), "left"));
+        cell.wire.heal();
+        cell.stop_all().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restarts_pause_a_ttl_without_resetting_it() {
     let dir = tempfile::tempdir().unwrap();
     for (run, is_left) in [true, true, false].into_iter().enumerate() {

@@ -3,8 +3,118 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use millrace_metadata::version::{Release, VERSION_PREVIOUS};
+use millrace_server_node::config::Settings;
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, Submit, batch, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, eventually, internal, stream};
+
+/// With the default timeouts, at the newest version.
+pub async fn default_cell() -> Cell {
+    let cell = Cell::start_with(|settings| Settings {
+        election_timeout: None,
+        ..settings
+    })
+    .await;
+    cell.finalize().await;
+    cell
+}
+
+/// The time until the victim's stream takes an append and has a tail again, through another node.
+async fn pause_of(cell: &Cell, victim: usize, is_killed: bool) -> Duration {
+    let name = cell.stream_per_owner().await[victim].clone();
+    // It has just renewed its lease, which is the worst case.
+    sleep(Duration::from_secs(1)).await;
+    cell.running(victim).tail(&name).await;
+    let began = Instant::now();
+    if is_killed {
+        cell.wire.refuse(victim);
+    } else {
+        cell.wire.isolate(victim);
+    }
+    let other = (victim + 1) % 3;
+    let append = || timeout(Duration::from_millis(200), cell.append(other, &name, "after"));
+    while !matches!(append().await, Ok(Ok(_))) {
+        assert!(began.elapsed() < PATIENCE);
+        sleep(Duration::from_millis(10)).await;
+    }
+    cell.running(other).tail(&name).await;
+    let pause = began.elapsed();
+    cell.wire.heal();
+    pause
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_pauses_a_stream_for_under_a_second_and_a_silence_for_under_three() {
+    for (is_killed, range_ms) in [(true, 400..1000), (false, 1500..3000)] {
+        for after_leader in [0, 1] {
+            let cell = default_cell().await;
+            let victim = (cell.leader().await + after_leader) % 3;
+            let pause = pause_of(&cell, victim, is_killed).await;
+            assert!(
+                range_ms.contains(&pause.as_millis()),
+                "{is_killed} {after_leader}: {pause:?}"
+            );
+            cell.stop_all().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_of_the_previous_release_keeps_its_channels_for_its_whole_lease() {
+    let mut cell = Cell::start_at_minimum_version().await;
+    let victim = (cell.leader().await + 1) % 3;
+    cell.stop(victim).await;
+    let previous = Release {
+        version_max: VERSION_PREVIOUS,
+        ..Release::default()
+    };
+    cell.install(victim, previous);
+    cell.restart(victim).await;
+    eventually("it owns channels", async || {
+        !cell.running(victim).channels.owned().is_empty()
+    })
+    .await;
+    // Its lease is two seconds, of which a heartbeat's interval may have passed.
+    assert!(pause_of(&cell, victim, true).await > Duration::from_millis(1600));
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silence_of_under_one_and_a_half_seconds_causes_no_failover() {
+    let cell = default_cell().await;
+    let state = || {
+        let nodes = cell.meta(0).state().nodes().unwrap().into_iter();
+        (
+            cell.meta(0).metrics().term,
+            Vec::from_iter(nodes.map(|it| (it.incarnation, it.expired))),
+        )
+    };
+    let before = state();
+    for round in 0..12 {
+        sleep(Duration::from_millis(2000 + 70 * round as u64)).await;
+        cell.wire.isolate(round % 3);
+        sleep(Duration::from_millis(1450)).await;
+        cell.wire.heal();
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(state(), before);
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tail_check_after_a_quiet_moment_does_not_wait_for_the_next_regular_heartbeat() {
+    let cell = default_cell().await;
+    let owner = (cell.leader().await + 1) % 3;
+    let name = &cell.stream_per_owner().await[owner];
+    for _ in 0..5 {
+        sleep(Duration::from_millis(530)).await;
+        let began = Instant::now();
+        cell.running(owner).tail(name).await;
+        assert!(began.elapsed() < Duration::from_millis(20));
+    }
+    cell.stop_all().await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_stop_loses_nothing_and_sessions_go_on() {

@@ -25,7 +25,14 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::AnswerWithoutLease => ("many", Drawn("partition,hold")),
         // Whoever was the leader and an owner hears neither of the next leader nor, from the store, of the next owner.
         Bug::GrantUnconfirmed => ("many", Planned("hold:leader:1-9,store-hold:leader:1-9")),
-        Bug::ExpireEarly | Bug::OwnerReplaced => ("watched", Planned(OWNER_IS_DEAF)),
+        Bug::ExpireEarly
+        | Bug::SuspectExpiredAtOnce
+        | Bug::AnswerOnLongLease
+        | Bug::HeldByEarlierGrant
+        | Bug::FirstReadAsFollower => ("watched", Series("suspicion")),
+        Bug::ShortWaitBeforeVersion => ("watched", Drawn("release,refuse")),
+        Bug::OwnStallCounts | Bug::OneVoterElects => ("plain", Series("false-alarm")),
+        Bug::OwnerReplaced => ("watched", Planned(OWNER_IS_DEAF)),
         Bug::CondemnedGranted => ("watched", Planned(OWNER_SPEAKS_AGAIN)),
         Bug::OneVoterCounts => ("watched", Planned(LEADER_IS_HEARD_BY_ONE)),
         Bug::UnknownAsRefused => ("many", Planned(ANSWERS_ARE_LOST)),

@@ -121,6 +121,8 @@ pub struct Shape {
     pub flush_interval: Duration,
     /// `None`: as usual, or as in haste.
     pub lease_ttl: Option<Duration>,
+    /// Whether the election timeout is the default, and not a third of that.
+    pub has_default_timing: bool,
     /// `None`: what is not drawn here is as usual.
     pub haste: Option<Haste>,
     /// `None`: the usual limits.
@@ -234,6 +236,7 @@ impl SimNode {
         let hired = hiring.clone();
         let mistake = Rc::new(Cell::new(None));
         let mistaken = mistake.clone();
+        let suspended = machine.clone();
         sim.host(host(number), move || {
             let env = match &world.releases {
                 Some(releases) => releases.begin_process(number, env.clone()),
@@ -257,14 +260,18 @@ impl SimNode {
                 backups: requested.clone(),
                 world: world.clone(),
             };
-            let over = over.clone();
+            let (over, machine) = (over.clone(), suspended.clone());
             over.set(false);
             async move {
                 trace::begin_process(process.number);
                 if process.idle.get() {
                     process.world.balancer.run(number, &process.world.wires).await?;
                 }
-                process.run().await;
+                tokio::select! {
+                    biased;
+                    () = machine.suspend_when_told() => {}
+                    () = process.run() => {}
+                }
                 over.set(true);
                 Ok(())
             }

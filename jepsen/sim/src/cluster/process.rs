@@ -207,6 +207,7 @@ impl Process {
             deletion_grace: Some(Duration::from_millis(100)),
             append_timeout: Some(Duration::from_secs(10)),
             lease_ttl: self.shape.lease_ttl.or(in_haste.lease_ttl),
+            election_timeout: (!self.shape.has_default_timing).then_some(ELECTION_TIMEOUT),
             finalize_after: self
                 .world
                 .releases

@@ -14,8 +14,8 @@ use crate::network::Barrier;
 use crate::operator::{Errand, change_membership, move_a_stream, promote, restore_membership, send};
 use crate::replacement::Replacement;
 use crate::store::{Creates, ExitReason, Store};
-use crate::unwell;
 use crate::zones::Lives;
+use crate::{false_alarm, unwell};
 
 impl Fault {
     pub(super) fn text(&self) -> String {
@@ -42,6 +42,8 @@ impl Fault {
             Kind::Hold => format!("what nodes {node} and {others:?} send each other is late"),
             Kind::Partition => format!("what nodes {node} and {others:?} send each other is lost"),
             Kind::OneWay => format!("what node {node} sends to {others:?} is lost"),
+            Kind::Refuse => format!("connections between nodes {node} and {others:?} are refused"),
+            Kind::Stall => "all machines are suspended".into(),
             Kind::ForwardCut => format!("nobody reaches the forward port of node {node}"),
             Kind::ClusterCut => format!("nobody reaches the cluster port of node {node}"),
             Kind::Lag => {
@@ -139,6 +141,10 @@ impl Fault {
             Kind::Hold => self.pairs(|a, b| sim.hold(a, b)),
             Kind::Partition => self.pairs(|a, b| sim.partition(a, b)),
             Kind::OneWay => self.pairs(|a, b| sim.partition_oneway(a, b)),
+            Kind::Refuse => self.pairs(|a, b| world.wires.refuse((sim.lookup(a), sim.lookup(b)), true)),
+            Kind::Stall => nodes
+                .iter()
+                .for_each(|node| node.machine.suspend(false_alarm::STALL)),
             Kind::ForwardCut | Kind::ClusterCut => {
                 let barrier = [Barrier::Refuses, Barrier::Drops][(self.draw >> 8) as usize % 2];
                 world.wires.bar(self.port(sim), barrier);
@@ -227,6 +233,7 @@ impl Fault {
                     world.wires.reset(between);
                 });
             }
+            Kind::Refuse => self.pairs(|a, b| world.wires.refuse((sim.lookup(a), sim.lookup(b)), false)),
             Kind::ForwardCut | Kind::ClusterCut => world.wires.unbar(self.port(sim)),
             Kind::Lag => self.lag(Duration::ZERO, sim, world),
             Kind::HoldClients => sim.release(host(self.node), CLIENTS),
@@ -277,7 +284,7 @@ impl Fault {
             }
             Kind::ClockWrong => self.shift_clock(-self.weeks_off(), nodes),
             // Clocks stay as they are.
-            Kind::ClockStep => {}
+            Kind::ClockStep | Kind::Stall => {}
         }
     }
 

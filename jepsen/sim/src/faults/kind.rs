@@ -26,6 +26,11 @@ pub enum Kind {
     Partition,
     /// The same for one direction only.
     OneWay,
+    /// Connections between a node and the other nodes are reset and refused, although it runs.
+    Refuse,
+    /// All machines are suspended for 2.5 seconds: their clocks jump, and their timers are late. Drawn in the series
+    /// `false-alarm`.
+    Stall,
     /// Nobody can connect to a node's forward port. Its own connections work.
     ForwardCut,
     /// The same for its cluster port, so its replica stands still.
@@ -115,7 +120,7 @@ impl Kind {
         all.filter(|kind| {
             !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain)
                 && !matches!(kind, Self::ChunkHold | Self::ChunkCut | Self::SegmentHold)
-                && *kind != Self::ClockWrong
+                && !matches!(kind, Self::ClockWrong | Self::Stall)
                 && !kind.is_of_a_port()
                 && !Self::UNWELL.contains(kind)
                 && !kind.is_elastic()
@@ -209,11 +214,11 @@ impl Kind {
             | Self::WrongCluster
             | Self::CrashLoop
             | Self::Release => 0,
-            Self::Hold | Self::Partition | Self::OneWay => 1,
+            Self::Hold | Self::Partition | Self::OneWay | Self::Refuse => 1,
             Self::HoldClients => 2,
             Self::StoreFlaky | Self::StoreSlow | Self::StoreLies => 3,
             Self::StoreCut | Self::StoreDown | Self::StoreHold | Self::LogCut => 4,
-            Self::ClockStep | Self::ClockWrong => 5,
+            Self::ClockStep | Self::ClockWrong | Self::Stall => 5,
             Self::Membership => 6,
             Self::Pause => 7,
             // One zone at a time.

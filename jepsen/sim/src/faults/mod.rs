@@ -83,6 +83,7 @@ pub struct Faults {
     coming: Vec<Fault>,
     ambushes: Ambushes,
     installed: Vec<Fault>,
+    begun: Vec<Kind>,
     replacements: Vec<Replacement>,
     until: Duration,
     /// When `step` was called last.
@@ -133,6 +134,7 @@ impl Faults {
             coming,
             ambushes: Ambushes::default(),
             installed: Vec::new(),
+            begun: Vec::new(),
             replacements: Vec::new(),
             stepped: None,
             hit: BTreeMap::new(),
@@ -229,6 +231,7 @@ impl Faults {
             if matches!(fault.kind, Kind::ZoneReplaced | Kind::ZoneRelocated) {
                 self.replacements.extend(fault.replace(now, world));
             }
+            self.begun.push(fault.kind);
             self.installed.push(fault);
         }
         for replacement in &mut self.replacements {
@@ -265,6 +268,10 @@ impl Faults {
     pub fn cut_port(&self) -> Option<(Kind, u64, Duration)> {
         let cut = self.installed.iter().find(|fault| fault.kind.is_of_a_port())?;
         Some((cut.kind, cut.node, cut.from))
+    }
+
+    pub fn has_begun(&self, kind: Kind) -> bool {
+        self.begun.contains(&kind)
     }
 
     /// The node that is unwell now.

@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 
 use super::{Fault, Kind, Lag, Way};
 use crate::schedule::Whom;
-use crate::{progress, unwell};
+use crate::{false_alarm, progress, unwell};
 
 /// Nobody hears a node for so long that it is expired, in milliseconds.
 const UNHEARD_MS: Range<u64> = 8_000..9_500;
@@ -42,6 +42,11 @@ pub enum Series {
     SlowGrant,
     /// The same without slow answers, and then somebody else leads.
     OtherLeader,
+    /// An owner is suspected although it runs: its connections to the other nodes are refused, or theirs to it while a grant
+    /// is on its way.
+    Suspicion,
+    /// All machines are suspended, and two voters lose the leader one after the other. See [`false_alarm`].
+    FalseAlarm,
     /// What an owner writes does not arrive, and then it ends.
     Loss,
     /// Clients wait for a node's answers, and then it is gone for so long that streams rest meanwhile.
@@ -117,13 +122,16 @@ impl Series {
         }
     }
 
-    /// One about expiry for about one seed in eight, and `unwell` for one in twelve.
+    /// One about expiry for about one seed in eight, `unwell` and `suspicion` for one in twelve each, and `false-alarm` for half
+    /// as many.
     pub fn draw_apart(seed: u64) -> Option<Self> {
         match seed % 23 {
             14 => Some(Self::WrongClock),
             15 => Some(Self::Outage),
             16 => Some(Self::SlowCommit),
             0 | 22 => Some(Self::Unwell),
+            3 | 18 => Some(Self::Suspicion),
+            20 => Some(Self::FalseAlarm),
             _ => None,
         }
     }
@@ -152,6 +160,7 @@ impl Series {
     pub fn lease_ttl(self) -> Option<Duration> {
         match self {
             Self::SlowGrant | Self::OtherLeader | Self::Speculation => Some(Duration::from_secs(6)),
+            Self::Suspicion | Self::FalseAlarm => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
             // Also in haste, because expiry waits for heartbeats.
             Self::WrongClock | Self::Outage | Self::SlowCommit => Some(Duration::from_secs(2)),
@@ -224,6 +233,8 @@ impl Series {
             Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),
             Self::Pressure => series.pressure(),
             Self::Unwell => series.unwell(),
+            Self::Suspicion => (0..ROUNDS).for_each(|number| series.suspicion(number)),
+            Self::FalseAlarm => series.false_alarm(),
             Self::WrongClock => series.wrong_clock(),
             Self::Outage => series.outage(nodes),
             Self::SlowCommit => series.slow_commit(nodes),
@@ -304,6 +315,42 @@ impl<'a> Drawing<'a> {
                 Duration::ZERO,
                 progress::GIVEN_UP_WITHIN + 2 * progress::BOUND,
             );
+        }
+    }
+
+    fn suspicion(&mut self, number: usize) {
+        self.number = number;
+        let lasts = self.ms(1_500..3_000);
+        let mut begins = Duration::ZERO;
+        if number.is_multiple_of(2) {
+            self.whom = [Whom::Follower, Whom::Owner][number / 2 % 2];
+            self.add(Kind::Refuse, begins, lasts);
+        } else {
+            // Answers to its heartbeats take long, but not so long that it counts as silent.
+            let (by, way) = (self.ms(700..1_200), Way::FromNodes);
+            (self.whom, begins) = (Whom::Follower, by + self.ms(500..1_500));
+            self.add(Kind::Lag, Duration::ZERO, begins + lasts).lag = Lag { by, way };
+            // So that it refuses connections, and does not drop them.
+            self.add(Kind::ClusterCut, begins, lasts).draw &= !(1 << 8);
+        }
+        // A seal would tell it that its channel has another owner.
+        self.add(Kind::StoreHold, begins, lasts);
+        let between = self.ms(2_000..3_000);
+        self.begins += begins + lasts + between;
+    }
+
+    fn false_alarm(&mut self) {
+        self.begins += false_alarm::SETTLES_WITHIN;
+        for _ in 0..ROUNDS {
+            self.add(Kind::Stall, Duration::ZERO, Duration::from_millis(10));
+            let between = self.ms(1_000..1_500);
+            self.begins += between;
+        }
+        for number in 1..=2 {
+            (self.number, self.whom) = (number, Whom::OtherVoter(number));
+            let lasts = self.ms(1_000..2_000);
+            self.add(Kind::Refuse, Duration::ZERO, lasts).with = Some(Whom::Leader);
+            self.begins += lasts + Duration::from_secs(2);
         }
     }
 

@@ -153,7 +153,7 @@ impl Invariants {
         };
         // To ask may end a lease: where a clock was set, as any answer would.
         let answering = served.iter().flat_map(|(node, owned)| {
-            let leased = owned.iter().filter(|(_, owned)| owned.lease.is_valid());
+            let leased = owned.iter().filter(|(_, owned)| owned.lease.is_fresh());
             leased.map(|(channel, _)| (*node, *channel))
         });
         let mut seen = owners::check(answering).and_then(|()| self.learn_channels(newest));

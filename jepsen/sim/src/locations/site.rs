@@ -125,6 +125,7 @@ impl Cluster {
             idle_timeout: Duration::from_millis(rng.random_range(500..5_000)),
             flush_interval: Duration::from_millis(rng.random_range(200..4_000)),
             lease_ttl: None,
+            has_default_timing: false,
             haste: None,
             tight: None,
             tenants: true,

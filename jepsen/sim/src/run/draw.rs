@@ -104,7 +104,8 @@ impl Run {
         let series = series.or((of_progress.random_ratio(1, 4) && is_open).then_some(Series::Pressure));
         let is_pressed = series == Some(Series::Pressure);
         // Nothing else goes wrong then, unless it is asked for.
-        let is_calm = matches!(series, Some(Series::Calm | Series::Unwell)) || is_pressed;
+        let is_calm =
+            matches!(series, Some(Series::Calm | Series::Unwell | Series::FalseAlarm)) || is_pressed;
         let is_about_expiry = series.is_some_and(Series::is_about_expiry);
         let draws_faults = draws_faults && !is_calm && !is_about_expiry;
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
@@ -186,7 +187,10 @@ impl Run {
                 self.seed,
                 self.tenants.or((must_recover
                     || is_pressed
-                    || matches!(series, Some(Series::SlowCommit | Series::Unwell)))
+                    || matches!(
+                        series,
+                        Some(Series::SlowCommit | Series::Unwell | Series::FalseAlarm)
+                    ))
                 .then_some(false)),
             );
         // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
@@ -244,6 +248,7 @@ impl Run {
                     1
                 },
             lease_ttl: series.and_then(Series::lease_ttl),
+            has_default_timing: series == Some(Series::FalseAlarm),
             haste,
             tight,
             tenants: has_tenants,
@@ -419,7 +424,8 @@ fn draw_workload_for(series: Series, rng: &mut SmallRng) -> Option<Workload> {
         ],
         Series::Calm | Series::Pressure => &[Mixed, Sessions, Many, Followers],
         Series::WrongClock => &[Plain, Plain, Retention, Trims],
-        Series::Outage | Series::SlowCommit => &[Plain, Followers],
+        Series::Outage | Series::SlowCommit | Series::FalseAlarm => &[Plain, Followers],
+        Series::Suspicion => &[Watched, Watched, Many, Followers, Matched],
         Series::Scaling => &[
             Many, Watched, Mixed, Sessions, Followers, Recreate, Retention, Trims,
         ],

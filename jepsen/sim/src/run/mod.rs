@@ -27,6 +27,7 @@ use crate::cluster::{HTTP_PORT, Shape, SimNode, World, host};
 use crate::elastic::{self, Elastic};
 use crate::events::{Events, Tally};
 use crate::expiry::{self, Watchers};
+use crate::false_alarm::FalseAlarms;
 use crate::faults::{CLIENTS, Faults, Kind, Series};
 use crate::findings::Findings;
 use crate::invariant::{Ending, Invariants, Settling, calm, objects};
@@ -218,7 +219,7 @@ impl Run {
         let left = haste
             .filter(|_| sees_stores && !recovers && !has_wrong_clock)
             .map(|_| objects::Left::default());
-        let clocks_agree = !has(Kind::ClockStep);
+        let clocks_agree = !has(Kind::ClockStep) && !has(Kind::Stall) && series != Some(Series::FalseAlarm);
         let appends = Rc::new(Appends::default());
         let door = |node| Door::new(world.wires.clone(), format!("{}:{HTTP_PORT}", host(node)));
         let progress = tight.filter(|_| series == Some(Series::Pressure));
@@ -282,6 +283,8 @@ impl Run {
             backups.map(|(plan, target)| Backups::new(plan, may_isolate, &mut sim, &world, target));
         let mut faults: Option<Faults> = None;
         let mut invariants = Invariants::default();
+        let mut false_alarms =
+            (series == Some(Series::FalseAlarm) && kinds.is_empty()).then(FalseAlarms::default);
         let flush_bytes = haste.map_or(FlushLimits::default().bytes, |haste| haste.flush_bytes);
         let mut settling = is_cluster.then(|| Settling {
             flush_bytes,
@@ -402,6 +405,13 @@ impl Run {
                 }
                 if let Some((queues, faults)) = world.queues.as_ref().zip(faults.as_ref()) {
                     queues.step(now, faults.are_over(now), &serving, &nodes)?;
+                }
+                if let (Some(judge), Some(faults), Some((_, meta))) =
+                    (&mut false_alarms, &faults, serving.first())
+                    && let Err(wrong) = judge.check(meta, faults)
+                {
+                    findings.add(format!("false alarm: {wrong}"));
+                    false_alarms = None;
                 }
                 let served = nodes.iter().filter_map(|node| Some((node.number, node.owned()?)));
                 invariants.check_owners(&serving, &served.collect(), findings);

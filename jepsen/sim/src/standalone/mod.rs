@@ -115,7 +115,7 @@ pub fn machine(whom: Whom, nodes: &[SimNode]) -> Option<u64> {
         Whom::Node(number) => Some(number),
         Whom::Owner | Whom::Leader | Whom::Follower => Some(owner),
         Whom::Source | Whom::Target | Whom::Worker | Whom::Cache => Some(owner),
-        Whom::Bystander => {
+        Whom::Bystander | Whom::OtherVoter(_) => {
             let others = nodes.iter().filter(|node| node.number != owner);
             let other = others.max_by_key(|node| (node.is_idle(), node.is_on()));
             other.map(|node| node.number)

@@ -1,5 +1,6 @@
 //! Several members in one process, over a transport that hands bytes from one to another.
 
+mod early_election;
 mod joining;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,10 @@ struct Members {
     /// Requests arrive, and their answers do not.
     loses_answers: bool,
     snapshots: u64,
+    /// These count the calls that were answered.
+    pre_votes: u64,
+    identified: BTreeSet<u64>,
+    appended: BTreeMap<u64, u64>,
     /// Snapshots wait on their way while somebody holds it.
     snapshot_gate: Arc<tokio::sync::Mutex<()>>,
 }
@@ -88,7 +93,16 @@ impl Transport for Wire {
         let to = self.to(peer)?;
         match tokio::time::timeout(timeout, to.serve(call, &request)).await {
             Ok(_) if self.0.lock().loses_answers => Err(TransportError::Failed("lost".into())),
-            Ok(answer) => answer.map_err(failed),
+            Ok(answer) => {
+                let mut members = self.0.lock();
+                match call {
+                    Call::PreVote => members.pre_votes += 1,
+                    Call::Identify => drop(members.identified.insert(peer.node.0)),
+                    Call::Append => *members.appended.entry(peer.node.0).or_default() += 1,
+                    _ => {}
+                }
+                answer.map_err(failed)
+            }
             Err(_) => Err(TransportError::Failed("time-out".into())),
         }
     }

@@ -69,12 +69,23 @@ pub struct LeaseTiming {
 }
 
 impl LeaseTiming {
+    /// A lease is fresh for this long after a granted heartbeat was sent. It is a constant, like the margin, because
+    /// owners and leaders of every release and configuration must agree on it.
+    pub const FRESH: Duration = Duration::from_millis(400);
+    /// A lease is no longer fresh once the node's clocks have stepped apart by more than this.
+    pub const FRESH_MARGIN: Duration = Duration::from_millis(50);
+
     /// After this long since its last grant a node answers nothing any more.
     pub fn expires_after(&self) -> Duration {
-        if planted(Bug::ExpireEarly) {
-            return self.ttl / 4;
-        }
         self.ttl.mul_f64(1.0 + self.drift) + self.margin
+    }
+
+    /// After this long since its last grant, a node's lease is not fresh by any clock.
+    pub fn stale_after(&self) -> Duration {
+        if planted(Bug::ExpireEarly) {
+            return Self::FRESH / 4;
+        }
+        Self::FRESH.mul_f64(1.0 + self.drift) + Self::FRESH_MARGIN
     }
 }
 

@@ -103,6 +103,7 @@ pub struct Meter {
     living: BTreeSet<(NodeId, Incarnation)>,
     /// Since when clients have had no reason to reconnect. `None` after an interruption.
     stable_since_ms: Option<u64>,
+    interrupted_until: Option<Instant>,
     /// The cluster time of the last observation, and when that was.
     observed: Option<(u64, Instant)>,
     periods: Periods,
@@ -132,6 +133,7 @@ impl Meter {
             patience,
             living: BTreeSet::new(),
             stable_since_ms: None,
+            interrupted_until: None,
             observed: None,
             periods: Periods::default(),
             holdup: None,
@@ -141,6 +143,11 @@ impl Meter {
     /// A node was heard for the first time, or after a silence.
     pub fn interrupt(&mut self) {
         self.stable_since_ms = None;
+    }
+
+    /// No full uptime counts before this time.
+    pub fn interrupt_until(&mut self, until: Instant) {
+        self.interrupted_until = self.interrupted_until.max(Some(until));
     }
 
     /// Call this at least once per `patience`, or the time in between is an outage.
@@ -173,7 +180,10 @@ impl Meter {
         let living: BTreeSet<_> = nodes.iter().map(|it| (it.node, it.incarnation)).collect();
         let lost = self.living.difference(&living).next().map(|(node, _)| *node);
         self.living = living;
-        if lost.is_some() {
+        // The last time is the first observation that is not before its end.
+        let is_interrupted = self.interrupted_until.is_some();
+        self.interrupted_until.take_if(|until| *until <= now);
+        if lost.is_some() || is_interrupted {
             self.interrupt();
         }
         self.periods = Periods {

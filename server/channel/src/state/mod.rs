@@ -67,6 +67,8 @@ pub enum Effect {
         oneshot::Sender<Result<ReadReply, Refusal>>,
         Result<ReadReply, Refusal>,
     ),
+    /// For a read that waits. Its reader has had a confirmed tail, and durable records are true under any owner.
+    Followed(oneshot::Sender<Result<ReadReply, Refusal>>, ReadReply),
     /// Nothing of the streamlet is in flight or will be numbered; it is gone from the state.
     Closed {
         stream: StreamId,
@@ -361,7 +363,7 @@ impl ChannelState {
                 frames: Arc::from([frame.clone()]),
                 view: ReadView { tail: end, ..view },
             };
-            self.effects.push(Effect::Read(read.reply, Ok(reply)));
+            self.effects.push(answered(read, reply));
         }
     }
 
@@ -566,7 +568,7 @@ impl ChannelState {
             if let Some(span) = &mut read.span {
                 span.say(FROM, reply.place());
             }
-            self.effects.push(Effect::Read(read.reply, Ok(reply)));
+            self.effects.push(answered(read, reply));
         }
     }
 
@@ -598,7 +600,7 @@ impl ChannelState {
             if let ReadReply::Frames { frames, .. } = &reply {
                 shared = Some((place, frames.clone()));
             }
-            self.effects.push(Effect::Read(read.reply, Ok(reply)));
+            self.effects.push(answered(read, reply));
         }
         if streamlet.waiting.is_empty() {
             streamlet.waiting.shrink_to_fit();
@@ -742,6 +744,14 @@ impl ChannelState {
                 self.effects.push(Effect::Read(read.reply, Err(Refusal::Stopped)));
             }
         }
+    }
+}
+
+fn answered(read: Read, reply: ReadReply) -> Effect {
+    if (read.wait || planted(Bug::FirstReadAsFollower)) && matches!(reply, ReadReply::Frames { .. }) {
+        Effect::Followed(read.reply, reply)
+    } else {
+        Effect::Read(read.reply, Ok(reply))
     }
 }
 

@@ -9,6 +9,9 @@
 //!  the leader ends ── lease of its voters, election ──► this term: heartbeats ──┐ time to speak
 //!  └─────────────────────── a lease, drift, margin ─────────────────────────────┴──► the silent are expired
 //! ```
+//!
+//! A suspect gets no time to speak, and is expired as soon as its lease cannot be fresh any more. That is safe whether or
+//! not the suspicion is right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,6 +39,9 @@ pub struct Leases {
     began: Instant,
     /// No earlier leader has granted a lease that was asked for after this.
     others_until: Instant,
+    /// The same, but late enough to leave nodes the time for a heartbeat.
+    silent_from: Instant,
+    suspects: BTreeSet<Registration>,
     /// The registrations of earlier terms are in `heard`.
     looked: bool,
     /// When each last got a lease, or was first seen if it never got one. `None`: it is of an earlier term, and was not
@@ -50,6 +56,8 @@ impl Leases {
             timing,
             began,
             others_until: began,
+            silent_from: began,
+            suspects: BTreeSet::new(),
             looked: false,
             heard: BTreeMap::new(),
             condemned: BTreeSet::new(),
@@ -67,8 +75,14 @@ impl Leases {
         let time_to_speak = self.timing.ttl / RETRY_PART + self.timing.margin;
         let wait = self.timing.expires_after().saturating_sub(time_to_speak);
         if let Some(earliest) = now.checked_sub(wait) {
-            self.others_until = self.others_until.min(until.max(earliest));
+            self.silent_from = self.silent_from.min(until.max(earliest));
         }
+        self.others_until = self.others_until.min(until);
+    }
+
+    /// Replaces the suspects. Each must answer at once only while its lease is fresh.
+    pub fn suspect(&mut self, suspects: BTreeSet<Registration>) {
+        self.suspects = suspects;
     }
 
     /// Notes a lease as of `now`. The caller has confirmed its leadership after the heartbeat arrived, and the
@@ -78,6 +92,7 @@ impl Leases {
             return Err(Condemned);
         }
         self.heard.insert(registration, Some(now));
+        self.suspects.remove(&registration);
         Ok(())
     }
 
@@ -88,9 +103,24 @@ impl Leases {
     }
 
     /// The last lease of the registration runs out then, by any clock.
-    fn end(&self, registration: Registration) -> Instant {
+    pub fn valid_until(&self, registration: Registration) -> Instant {
         let heard = self.heard.get(&registration).copied().flatten();
-        heard.unwrap_or(self.others_until) + self.timing.expires_after()
+        heard.unwrap_or(self.silent_from) + self.timing.expires_after()
+    }
+
+    /// The registration is expired after this time, unless it is heard.
+    fn end(&self, registration: Registration) -> Instant {
+        let valid_until = self.valid_until(registration);
+        if !self.suspects.contains(&registration) {
+            return valid_until;
+        }
+        let granted = self.heard.get(&registration).copied().flatten();
+        let wait = if planted(Bug::SuspectExpiredAtOnce) {
+            Duration::ZERO
+        } else {
+            self.timing.stale_after()
+        };
+        valid_until.min(granted.unwrap_or(self.others_until) + wait)
     }
 
     /// When to look again at the latest: the next lease has run out then, unless it is renewed.
@@ -198,6 +228,27 @@ mod tests {
         let time_to_speak = timing().ttl / RETRY_PART + timing().margin;
         assert_eq!(leases.condemn_silent([A], began + time_to_speak), []);
         assert_eq!(leases.condemn_silent([A], began + time_to_speak + TICK), [A]);
+    }
+
+    #[tokio::test]
+    async fn a_suspect_is_condemned_once_its_last_grant_is_stale() {
+        const STALE: Duration = Duration::from_millis(490);
+        let start = Instant::now();
+        let began = start + Duration::from_millis(100);
+        let mut leases = Leases::new(timing(), began);
+        leases.others_led_until(start, began);
+        leases.grant(B, began).unwrap();
+        leases.suspect([A, B].into());
+        assert_eq!(leases.condemn_silent([A, B], start + STALE), []);
+        assert_eq!(leases.next_end(began), Some(start + STALE + TICK));
+        assert_eq!(leases.condemn_silent([A, B], began + STALE), [A]);
+        assert_eq!(leases.valid_until(A), start + AFTER);
+        leases.grant(B, began + STALE).unwrap();
+        assert_eq!(
+            leases.condemn_silent([B], began + AFTER),
+            [],
+            "a heartbeat clears it"
+        );
     }
 
     #[tokio::test]

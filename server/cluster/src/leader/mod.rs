@@ -5,7 +5,7 @@
 //!  node: heartbeat (load, exclusions, draining?, clock) ─► Control::answer ─► leadership confirmed by a majority?
 //!  node ◄─ lease, assigned channels, loads, median clock ◄─────────────────────┘
 //!
-//!  six times in a lease:  silent too long? ─► ExpireNode ─► too few channels? ─► supply ─► place
+//!  six times in a lease, and at a suspicion:  silent too long? ─► ExpireNode ─► too few channels? ─► supply ─► place
 //! ```
 //!
 //! All of this is in memory only, for one term. A new leader begins without knowledge, and waits until every lease that
@@ -35,8 +35,9 @@ use millrace_api::id::{ChannelId, Incarnation, NodeId};
 use millrace_metadata::command::ExpireNode;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::NodeRecord;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
-use millrace_raft::group::{Meta, Role};
+use millrace_raft::group::{Meta, Role, Suspect};
 use millrace_server_base::config::{BalanceConfig, LeaseTiming};
 use millrace_server_base::lifecycle::condition::STOPPING;
 use millrace_server_base::lifecycle::fitness::{NodeState, Rank};
@@ -261,6 +262,7 @@ impl Control {
         let interval = self.heartbeat_interval();
         let mut leadership = self.shared.meta.leadership();
         let mut channels = self.shared.meta.channels_changed();
+        let mut suspects = self.shared.meta.suspects();
         loop {
             if self.leads()
                 && let Err(error) = self.tick().await
@@ -271,6 +273,7 @@ impl Control {
                 () = tokio::time::sleep_until(self.next_look(interval)) => {}
                 Ok(()) = leadership.changed() => {}
                 Ok(()) = channels.changed() => {}
+                Ok(()) = suspects.changed() => {}
             }
         }
     }
@@ -317,7 +320,8 @@ impl Control {
             // A majority has answered then, and said until when others led. This state knows whom they registered.
             meta.confirm_leadership().await?;
         }
-        let (term, ended) = self.ended()?;
+        let suspects = self.suspects().await?;
+        let (term, ended) = self.ended(suspects.clone())?;
         if planted(Bug::CondemnedGranted) && !ended.is_empty() {
             // The group is slow to hear of it.
             tokio::time::sleep(self.shared.timing.ttl).await;
@@ -325,7 +329,11 @@ impl Control {
         // Together, so that many lost frontends do not delay the release of channels.
         let mut expiries = Vec::new();
         for (node, incarnation) in ended {
-            tracing::warn!(%node, %incarnation, "the node stopped sending heartbeats and its lease expired; releasing its channels");
+            if suspects.contains(&(node, incarnation)) {
+                tracing::warn!(%node, %incarnation, "the node does not answer; releasing its channels");
+            } else {
+                tracing::warn!(%node, %incarnation, "the node stopped sending heartbeats and its lease expired; releasing its channels");
+            }
             let expire = ExpireNode {
                 node,
                 incarnation,
@@ -349,8 +357,28 @@ impl Control {
         self.term().as_ref().is_some_and(|term| term.leases.is_new())
     }
 
+    /// The suspected registrations that may be expired early.
+    async fn suspects(&self) -> Result<BTreeSet<Registration>, MetaError> {
+        let (meta, suspects) = (&self.shared.meta, self.shared.meta.suspects());
+        let is_empty = suspects.borrow().is_empty();
+        // A leader that is cut off suspects everyone.
+        if is_empty || meta.confirm_leadership().await.is_err() {
+            return Ok(BTreeSet::new());
+        }
+        let version = meta.version()?;
+        // Each says itself what it runs, because a node of the previous release can still hold a lease after an upgrade.
+        let may_hurry = |it: &&Suspect| {
+            version.min(it.version_max).has(Feature::FreshLeases) || planted(Bug::ShortWaitBeforeVersion)
+        };
+        let suspects = suspects.borrow();
+        let suspects = suspects.iter().filter(may_hurry);
+        Ok(suspects
+            .filter_map(|it| Some((it.node, it.incarnation?)))
+            .collect())
+    }
+
     /// The registrations to expire, and the term in which that holds. They get no lease from now on.
-    fn ended(&self) -> Result<(u64, Vec<Registration>), StoreError> {
+    fn ended(&self, suspects: BTreeSet<Registration>) -> Result<(u64, Vec<Registration>), StoreError> {
         let now = Instant::now();
         // Locked while the state is read: otherwise a lease that is granted in between would be forgotten.
         let mut term = self.term();
@@ -374,7 +402,18 @@ impl Control {
             .filter_map(|channel| channel.owner)
             .map(|owner| (owner.node, owner.incarnation))
             .collect();
+        // Clients return no sooner after an early expiry, so the outage lasts for TTLs until the lease has run out. The
+        // previous leader may have expired a node a moment ago.
+        if term.leases.is_new() && nodes.iter().any(|it| it.expired && !it.frontend) {
+            term.uptime
+                .interrupt_until(term.since + self.shared.timing.expires_after());
+        }
+        term.leases.suspect(suspects);
         let mut ended = term.leases.condemn_silent(living.iter().copied(), now);
+        for registration in &ended {
+            term.uptime
+                .interrupt_until(term.leases.valid_until(*registration));
+        }
         // A replaced registration may still own channels and answer for them.
         let replaced = owners.difference(&living);
         ended.extend(replaced.filter(|registration| term.leases.retire(**registration, now)));
@@ -489,6 +528,7 @@ impl Control {
         if !self.leads() {
             return Ok(not_leader(meta));
         }
+        meta.heard_from(node, incarnation);
         let Some(number) = self.term().as_ref().map(|term| term.number) else {
             return Ok(not_leader(meta));
         };

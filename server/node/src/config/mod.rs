@@ -426,8 +426,9 @@ pub struct Settings {
           default_missing_value = "true", hide_possible_values = true, help_heading = "Cluster")]
     pub cluster_plain: Option<bool>,
 
-    /// Maximum Raft election timeout; a leader crash is detected within this time [default: 3s]
+    /// Maximum Raft election timeout [default: 3s]
     ///
+    /// A node that is silent for half of this time, and at least 1.5s, is replaced. A crashed one is replaced at once.
     /// The minimum election timeout is half of this value, and the heartbeat interval a tenth. A round trip
     /// between voters must take less than that interval, or the cluster stops serving. Lower it only
     /// on machines with stable latency, and only while all nodes are stopped. Must be the same on every node.
@@ -438,7 +439,8 @@ pub struct Settings {
 
     /// How long a node may serve requests without hearing from the leader [default: twice --election-timeout]
     ///
-    /// Other nodes take over slightly more than this long after a crash. At least twice --election-timeout.
+    /// A node that answers probes but sends no heartbeats loses its channels after slightly more than this time.
+    /// At least twice --election-timeout.
     /// Must be the same on every node; lower it only while all nodes are stopped.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_LEASE_TTL", value_parser = humantime::parse_duration,
           help_heading = "Cluster", hide_short_help = true)]

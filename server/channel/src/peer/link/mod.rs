@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use millrace_api::id::ChannelId;
 use millrace_raft::grpc::Channel;
 use millrace_server_base::deadline::sleep_until;
@@ -87,7 +88,16 @@ enum Waiting {
 pub async fn run(dialer: Dialer, mut outgoing: mpsc::Receiver<Outgoing>) {
     let mut is_logged = false;
     while let Some(first) = outgoing.recv().await {
-        let opened = timeout(OPEN_TIMEOUT, dialer.link()).await;
+        let mut owners = dialer.channels_changed();
+        let opened = tokio::select! {
+            biased;
+            opened = timeout(OPEN_TIMEOUT, dialer.link()) => opened,
+            // A silent node must not keep the requests from the next owner.
+            true = owners.wait_for(|_| !dialer.may_own(first.channel)).map(|it| it.is_ok()) => {
+                first.request.refuse(Refusal::Unreachable);
+                continue;
+            }
+        };
         match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out opening a link"))) {
             Ok(opened) => {
                 is_logged = false;

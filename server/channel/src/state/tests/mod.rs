@@ -184,6 +184,7 @@ impl Channel {
             match effect {
                 Effect::Append(reply, answer) => drop(reply.send(answer)),
                 Effect::Read(reply, answer) => drop(reply.send(answer)),
+                Effect::Followed(reply, answer) => drop(reply.send(Ok(answer))),
                 Effect::Closed { .. } => {}
             }
         }
