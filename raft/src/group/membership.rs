@@ -466,8 +466,11 @@ impl Meta {
     /// Whether a member has answered this leader lately. `false` on a member that does not lead, and for the leader
     /// itself.
     pub fn answers(&self, node: NodeId) -> bool {
-        let lately = self.shared.timing.election_timeout_max * 2;
-        self.heard(node).is_some_and(|ago| ago < lately)
+        let is_reachable = self.consensus().is_ok_and(|it| it.contact.is_reachable(node.0));
+        is_reachable
+            && self
+                .heard(node)
+                .is_some_and(|ago| ago < self.shared.timing.silence_max())
     }
 
     /// How long ago a member last answered this leader.

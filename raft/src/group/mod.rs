@@ -66,7 +66,7 @@ use self::suspicion::{Detector, Suspicions};
 use crate::error::MetaError;
 use crate::identity::{Identity, PeerAddress};
 use crate::knowledge::Knowledge;
-use crate::network::Followed;
+use crate::network::{Contact, Followed};
 use crate::outcome::Decided;
 use crate::outcome::Undone;
 use crate::reader::StateReader;
@@ -128,6 +128,7 @@ struct Consensus {
     /// The peer list with which this member started; empty if it was to form no group.
     peers: Vec<PeerAddress>,
     router: Router,
+    contact: Contact,
     followed: Followed,
     laggards: purge::Laggards,
     readers: mpsc::Sender<Reader>,
@@ -201,7 +202,7 @@ impl Meta {
         let suspicions = Suspicions::default();
         let detector = Detector {
             router: router.clone(),
-            contact: started.contact,
+            contact: started.contact.clone(),
             state: StateReader::new(started.machine.state()),
             suspicions: suspicions.clone(),
             timing,
@@ -221,6 +222,7 @@ impl Meta {
             incarnations: started.incarnations,
             peers,
             router,
+            contact: started.contact,
             followed: started.followed,
             laggards: started.laggards,
             readers,
@@ -430,8 +432,7 @@ impl Meta {
         }
     }
 
-    /// Follows the processes that seem to be gone: owners of channels on the leader, and the leader on other voters. They
-    /// may still run.
+    /// Follows the leader and the owners of channels that seem to be gone, on a voter. They may still run.
     pub fn suspects(&self) -> watch::Receiver<BTreeSet<Suspect>> {
         self.shared.suspicions.subscribe()
     }

@@ -106,6 +106,13 @@ pub struct Timing {
     pub propose_timeout: Duration,
 }
 
+impl Timing {
+    /// A member that answers nothing for this long counts as gone.
+    pub(super) fn silence_max(&self) -> Duration {
+        Duration::from_millis(1500).max(self.election_timeout_max / 2)
+    }
+}
+
 impl Default for Timing {
     fn default() -> Self {
         Self {

@@ -25,6 +25,8 @@ struct State {
     /// Two sets during a change of the voters.
     voters: Vec<BTreeSet<u64>>,
     answered_at: BTreeMap<u64, Instant>,
+    /// Since their last answer, a connection to these has failed.
+    unreachable: BTreeSet<u64>,
 }
 
 impl Contact {
@@ -36,11 +38,23 @@ impl Contact {
     pub fn set_voters(&self, voters: Vec<BTreeSet<u64>>) {
         let mut state = self.state.lock();
         state.voters = voters;
+        // Some may have left.
+        state.unreachable.clear();
         state.answered_at.retain(|_, at| at.elapsed() < self.timeout);
     }
 
     pub fn answered(&self, node: u64) {
-        self.state.lock().answered_at.insert(node, Instant::now());
+        let mut state = self.state.lock();
+        state.answered_at.insert(node, Instant::now());
+        state.unreachable.remove(&node);
+    }
+
+    pub fn failed_to_connect(&self, node: u64) {
+        self.state.lock().unreachable.insert(node);
+    }
+
+    pub fn is_reachable(&self, node: u64) -> bool {
+        !self.state.lock().unreachable.contains(&node)
     }
 
     pub fn answered_at(&self, node: u64) -> Option<Instant> {

@@ -24,6 +24,9 @@ use tokio::time::Instant;
 
 use crate::types::LeaderId;
 
+/// Time for a candidate to win and to be heard as the leader.
+const ELECTION_TIME: Duration = Duration::from_millis(300);
+
 /// Whom this member has followed, and what others said of that. Clones share it.
 #[derive(Clone)]
 pub struct Followed(Arc<Mutex<Notes>>);
@@ -35,6 +38,8 @@ struct Notes {
     others: Instant,
     /// What voters told this member when it was the newest leader.
     told: BTreeMap<u64, Told>,
+    /// When it last sent or received a request for a vote.
+    election_at: Option<Instant>,
 }
 
 /// A voter had last followed an earlier leader so long before its answer came.
@@ -54,6 +59,20 @@ impl Followed {
         let mut notes = self.0.lock();
         // Read under the lock, so that no later time is followed by an earlier one.
         notes.follow(leader, Instant::now());
+    }
+
+    /// Call it before the consensus sees a request for a vote, and before one is sent.
+    pub fn note_election(&self) {
+        self.0.lock().election_at = Some(Instant::now());
+    }
+
+    /// Meanwhile this member neither asks for pre-votes nor grants them. A second candidate would depose the winner, and
+    /// could not win against the voters that follow that one already.
+    pub fn is_electing(&self) -> bool {
+        self.0
+            .lock()
+            .election_at
+            .is_some_and(|at| at.elapsed() < ELECTION_TIME)
     }
 
     /// Whether this member has followed no leader since it started.
@@ -92,6 +111,7 @@ impl Notes {
             newest: None,
             others: now,
             told: BTreeMap::new(),
+            election_at: None,
         }
     }
 

@@ -58,6 +58,7 @@ pub async fn serve_raft(
             Ok(rpc::encode_appended(&answer, others_ago))
         }
         Call::Vote => {
+            followed.note_election();
             let answer = raft.vote(vote_request(raft, request).await?).await;
             Ok(rpc::encode_vote_response(&answer.map_err(closed)?))
         }
@@ -75,6 +76,7 @@ pub async fn serve_raft(
                 && request.vote.leader_id.node_id == answer.vote.leader_id.node_id
                 && request.vote > answer.vote
                 && request.last_log_id >= answer.last_log_id;
+            answer.vote_granted &= !followed.is_electing();
             Ok(rpc::encode_vote_response(&answer))
         }
         Call::TransferLeader => {

@@ -122,7 +122,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
 
     /// Resolves when the connection that [`Self::call`] uses for the peer ends. Never, without connections.
     async fn disconnected(&self, _peer: &Peer) {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Takes a snapshot to the [`crate::group::Meta::receive_snapshot`] of a peer, on a connection where it does not

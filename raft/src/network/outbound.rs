@@ -107,7 +107,9 @@ impl Link {
             .await;
         let answer = answer.map_err(|error| {
             // The transport logs a failure to connect.
-            if !matches!(error, TransportError::Unreachable(_)) {
+            if matches!(error, TransportError::Unreachable(_)) {
+                self.contact.failed_to_connect(self.first.node.0);
+            } else {
                 self.log_failure(&error);
             }
             not_sent(error)
@@ -220,6 +222,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        self.followed.note_election();
         self.ask_for_vote(Call::Vote, request, &option).await
     }
 
@@ -228,6 +231,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        if self.followed.is_electing() {
+            return Err(not_sent(TransportError::Unreachable(
+                "an election is under way".into(),
+            )));
+        }
         self.ask_for_vote(Call::PreVote, request, &option).await
     }
 

@@ -15,3 +15,4 @@ mod replicas;
 mod suite;
 mod upgrade;
 mod version;
+mod voting;

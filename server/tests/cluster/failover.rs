@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use millrace_api::name::StreamName;
 use millrace_metadata::version::{Release, VERSION_PREVIOUS};
+use millrace_server_base::env::BoxedIo;
 use millrace_server_node::config::Settings;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, Submit, batch, eventually, internal, stream};
+use crate::cell::{Cell, PATIENCE, Submit, batch, env, eventually, internal, stream};
 
 /// With the default timeouts, at the newest version.
 pub async fn default_cell() -> Cell {
@@ -58,6 +61,100 @@ async fn a_crash_pauses_a_stream_for_under_a_second_and_a_silence_for_under_thre
             cell.stop_all().await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_leader_does_not_delay_a_failover() {
+    let cell = default_cell().await;
+    let leader = cell.leader().await;
+    let (victim, next) = ((leader + 1) % 3, (leader + 2) % 3);
+    sleep(Duration::from_secs(1)).await;
+    cell.wire.refuse(victim);
+    cell.meta(leader)
+        .transfer_leader(cell.meta(next).node())
+        .await
+        .unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let (meta, victim) = (cell.meta(next), cell.meta(victim).node());
+    assert!(meta.state().node(victim).unwrap().unwrap().expired);
+    cell.wire.heal();
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_does_not_count_as_answering_once_it_has_expired() {
+    for is_killed in [true, false] {
+        let cell = default_cell().await;
+        let leader = cell.leader().await;
+        let victim = (leader + 1) % 3;
+        if is_killed {
+            cell.wire.refuse(victim);
+        } else {
+            cell.wire.isolate(victim);
+        }
+        let (meta, victim) = (cell.meta(leader), cell.meta(victim).node());
+        while !meta.state().node(victim).unwrap().unwrap().expired {
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert!(!meta.answers(victim));
+        cell.wire.heal();
+        cell.stop_all().await;
+    }
+}
+
+/// Follows the stream with server-sent events, from its tail.
+async fn follow(cell: &Cell, node: usize, name: &StreamName) -> BoxedIo {
+    let (addr, path) = (cell.http(node), name.replace('/', "%2F"));
+    let request = format!(
+        "GET /v1/streams/{path}/records?seq_num=0 HTTP/1.1\r\nhost: {addr}\r\ns2-basin: {}\r\n\
+         accept: text/event-stream\r\n\r\n",
+        cell.basin
+    );
+    let mut events = env().network.connect(&addr.to_string()).await.unwrap();
+    events.write_all(request.as_bytes()).await.unwrap();
+    read_until(&mut events, "event: ping").await;
+    events
+}
+
+async fn read_until(events: &mut BoxedIo, text: &str) {
+    let mut received = Vec::new();
+    while !String::from_utf8_lossy(&received).contains(text) {
+        assert!(events.read_buf(&mut received).await.unwrap() > 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_leaves_a_silent_owner() {
+    let cell = default_cell().await;
+    let victim = (cell.leader().await + 1) % 3;
+    let (name, other) = (&cell.stream_per_owner().await[victim], (victim + 1) % 3);
+    let mut events = follow(&cell, other, name).await;
+    cell.wire.isolate(victim);
+    sleep(Duration::from_secs(3)).await;
+    cell.append(other, name, "after").await.unwrap();
+    timeout(Duration::from_millis(100), read_until(&mut events, "after"))
+        .await
+        .unwrap();
+    cell.wire.heal();
+    drop(events);
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_fresh_lease_followers_go_on_and_tails_wait() {
+    let cell = default_cell().await;
+    let owner = (cell.leader().await + 1) % 3;
+    let name = &cell.stream_per_owner().await[owner];
+    let mut events = follow(&cell, owner, name).await;
+    cell.wire.isolate(owner);
+    sleep(Duration::from_millis(500)).await;
+    cell.append(owner, name, "after").await.unwrap();
+    let soon = Duration::from_millis(100);
+    timeout(soon, read_until(&mut events, "after")).await.unwrap();
+    timeout(soon, cell.running(owner).tail(name)).await.unwrap_err();
+    cell.wire.heal();
+    drop(events);
+    cell.stop_all().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -172,6 +172,14 @@ impl Series {
         }
     }
 
+    /// How long clients wait. Those that wait for a suspect's held answer would ask it nothing after the takeover.
+    pub fn patience(self, workload: Workload, usual: Duration) -> Duration {
+        match (self, workload) {
+            (Self::Suspicion, Workload::Watched) => usual.min(Duration::from_millis(200)),
+            _ => usual,
+        }
+    }
+
     /// Clients wait this many times as long as usual: until an owner that was expired hears of it.
     pub fn patience_factor(self) -> u32 {
         if self == Self::SpeculationExpiry { 3 } else { 1 }
@@ -327,7 +335,7 @@ impl<'a> Drawing<'a> {
             self.add(Kind::Refuse, begins, lasts);
         } else {
             // Answers to its heartbeats take long, but not so long that it counts as silent.
-            let (by, way) = (self.ms(700..1_200), Way::FromNodes);
+            let (by, way) = (self.ms(1_000..1_400), Way::FromNodes);
             (self.whom, begins) = (Whom::Follower, by + self.ms(500..1_500));
             self.add(Kind::Lag, Duration::ZERO, begins + lasts).lag = Lag { by, way };
             // So that it refuses connections, and does not drop them.

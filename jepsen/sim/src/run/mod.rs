@@ -258,7 +258,7 @@ impl Run {
             workload,
             seed: rng.random(),
             pause: self.pause,
-            patience: self.patience
+            patience: series.map_or(self.patience, |it| it.patience(workload, self.patience))
                 * tight
                     .map_or(1, |tight| tight.patience_factor)
                     .max(series.map_or(1, Series::patience_factor)),

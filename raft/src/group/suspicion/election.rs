@@ -20,6 +20,9 @@ use crate::types::{TypeConfig, Vote};
 /// openraft's timer goes on.
 const PAUSES_MS: [u64; 8] = [25, 25, 50, 50, 100, 200, 400, 0];
 
+/// Voters begin this far apart, the highest ID first, because that one wins among candidates of the same term.
+const STAGGER: Duration = Duration::from_millis(25);
+
 /// Ends with the member.
 pub(super) async fn run(raft: &Raft, suspicions: &Suspicions) {
     let mut changes = suspicions.subscribe();
@@ -41,6 +44,11 @@ async fn campaign(raft: &Raft, suspicions: &Suspicions, vote: Vote) -> Result<()
     let _ = raft
         .handle_transfer_leader(TransferLeaderRequest::new(vote, leader.0, None))
         .await?;
+    let members = raft.server_metrics().borrow_watched().membership_config.clone();
+    let earlier = members
+        .voter_ids()
+        .filter(|it| it > raft.node_id() && *it != leader.0);
+    sleep(STAGGER * earlier.count() as u32).await;
     for pause_ms in PAUSES_MS {
         if !suspicions.suspects(leader) || raft.with_raft_state(|it| *it.vote_ref()).await? != vote {
             break;

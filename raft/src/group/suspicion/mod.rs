@@ -1,4 +1,5 @@
-//! Failure detection. Voters watch the leader, and the leader watches the owners of channels.
+//! Failure detection. Voters watch the leader, and the leader watches the owners of channels. Other voters only keep a
+//! connection to each owner, so that a new leader knows which release a lost owner ran.
 //!
 //! A suspicion decides when to act, never what is safe: proxies and firewalls also refuse connections for running nodes.
 //!
@@ -38,8 +39,6 @@ use crate::reader::StateReader;
 const QUIET: Duration = Duration::from_millis(400);
 /// Silence is counted in these steps, so a stall of this member counts as one, however long it was.
 const TICK: Duration = Duration::from_millis(100);
-/// The least silence that makes a suspect.
-const SILENCE_MIN: Duration = Duration::from_millis(1500);
 /// After the first failed probe. Longer than the transport's first backoff, so that it connects again.
 const SECOND_PROBE_AFTER: Duration = Duration::from_millis(25);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -129,15 +128,11 @@ impl Detector {
     async fn watch_all(&self, mut registrations: watch::Receiver<u64>) {
         let mut role = self.router.raft.server_metrics();
         let (mut watchers, mut watched) = (FuturesUnordered::new(), BTreeMap::<Process, AbortHandle>::new());
-        let mut leader = None;
         loop {
             let now = role.borrow_and_update().clone();
-            // It stays during an election, so that the winner keeps what it knows about its predecessor.
-            leader = now.current_leader.map(NodeId).or(leader);
             let wanted = match now.state {
-                ServerState::Leader => self.owners(),
-                ServerState::Follower | ServerState::Candidate => self.process_of(leader),
                 ServerState::Learner | ServerState::Shutdown => Ok(BTreeSet::new()),
+                _ => self.owners_and(now.current_leader.map(NodeId)),
             };
             // An error ends the member.
             let mut wanted = wanted.unwrap_or_default();
@@ -149,7 +144,10 @@ impl Detector {
                 }
                 for process in wanted {
                     watched.entry(process).or_insert_with(|| {
-                        observations.insert(process, Observation::new(self.silence_max(), Instant::now()));
+                        observations.insert(
+                            process,
+                            Observation::new(self.timing.silence_max(), Instant::now()),
+                        );
                         let (watcher, handle) = abortable(self.watch(process));
                         watchers.push(watcher);
                         handle
@@ -167,19 +165,12 @@ impl Detector {
         }
     }
 
-    fn owners(&self) -> Result<BTreeSet<Process>, StoreError> {
+    fn owners_and(&self, leader: Option<NodeId>) -> Result<BTreeSet<Process>, StoreError> {
         let channels = self.state.cached_channels()?;
         let owners = channels.iter().filter_map(|channel| channel.owner);
-        Ok(owners.map(|it| (it.node, Some(it.incarnation))).collect())
-    }
-
-    fn process_of(&self, node: Option<NodeId>) -> Result<BTreeSet<Process>, StoreError> {
-        let process = |node| Ok((node, self.state.node(node)?.map(|it| it.incarnation)));
-        node.into_iter().map(process).collect()
-    }
-
-    fn silence_max(&self) -> Duration {
-        SILENCE_MIN.max(self.timing.election_timeout_max / 2)
+        let owners = owners.map(|it| Ok((it.node, Some(it.incarnation))));
+        let leader = leader.map(|node| Ok((node, self.state.node(node)?.map(|it| it.incarnation))));
+        owners.chain(leader).collect()
     }
 
     /// Returns `None` once the process is no longer watched.
@@ -204,9 +195,15 @@ impl Detector {
     }
 
     async fn until_quiet(&self, process: Process) -> Option<()> {
+        let mut leadership = self.router.leadership();
         loop {
+            // Only a leader and its followers have ordinary traffic.
+            leadership
+                .wait_for(|it| it.leads || it.leader == Some(process.0))
+                .await
+                .ok()?;
             let silence = self.heard_at(process)?.elapsed();
-            if planted(Bug::OwnStallCounts) && silence >= self.silence_max() {
+            if planted(Bug::OwnStallCounts) && silence >= self.timing.silence_max() {
                 self.suspicions.observe(process, |it| it.waited(silence));
             }
             if silence >= QUIET {
@@ -226,10 +223,10 @@ impl Detector {
     }
 
     async fn probe(&self, process: Process, peer: &Peer) -> Option<()> {
-        let call = self
-            .router
-            .transport
-            .call(peer, Call::Identify, Vec::new(), 2 * self.silence_max());
+        let call =
+            self.router
+                .transport
+                .call(peer, Call::Identify, Vec::new(), 2 * self.timing.silence_max());
         let mut call = pin!(call);
         let answer = loop {
             tokio::select! {

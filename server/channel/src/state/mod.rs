@@ -748,7 +748,7 @@ impl ChannelState {
 }
 
 fn answered(read: Read, reply: ReadReply) -> Effect {
-    if (read.wait || planted(Bug::FirstReadAsFollower)) && matches!(reply, ReadReply::Frames { .. }) {
+    if (read.wait && matches!(reply, ReadReply::Frames { .. })) || planted(Bug::FirstReadAsFollower) {
         Effect::Followed(read.reply, reply)
     } else {
         Effect::Read(read.reply, Ok(reply))

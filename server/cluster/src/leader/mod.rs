@@ -464,6 +464,9 @@ impl Control {
                     node: node.node,
                     zone: node.zone.clone(),
                     avoid: report.avoid.clone(),
+                    is_taking_over: channels
+                        .iter()
+                        .any(|it| it.is_unserved() && it.owner.is_some_and(|owner| owner.node == node.node)),
                 }),
                 Some(report) if report.draining => {}
                 _ => unheard += 1,

@@ -2,7 +2,7 @@
 //!
 //! - A channel stays with its owner.
 //! - One without an owner goes to the node with the fewest, and among equals to the availability zone with the fewest.
-//! - If a node has at least two channels more than another, it gives back one at a time.
+//! - If a node has at least two channels more than another, it gives back one at a time, but not during a takeover.
 //! - A node that could not write a channel is excluded from it for a while. Perhaps it does not reach the store, so it
 //!   gets other channels only if no other node can have them. It gives back an excluded one that a node without
 //!   exclusions has room for.
@@ -19,6 +19,8 @@ pub struct Candidate {
     pub zone: String,
     /// Its exclusions: channels that it could not write lately.
     pub avoid: BTreeSet<ChannelId>,
+    /// It owns a channel that it does not serve yet. Another node would have to begin again.
+    pub is_taking_over: bool,
 }
 
 impl Candidate {
@@ -131,8 +133,12 @@ fn even_out(candidates: &[Candidate], placement: &mut Placement) {
     let sound = candidates.iter().filter(|candidate| !candidate.is_troubled());
     let counts = sound.filter_map(|candidate| placement.get(&candidate.node).map(BTreeSet::len));
     let Some(fewest) = counts.min() else { return };
+    let is_taking_over = |node: &NodeId| candidates.iter().any(|it| it.node == *node && it.is_taking_over);
     let fullest = placement.iter().max_by_key(|(node, owned)| (owned.len(), **node));
-    let Some((node, owned)) = fullest.filter(|(_, owned)| owned.len() >= fewest + 2) else {
+    let Some((node, owned)) = fullest
+        .filter(|(_, owned)| owned.len() >= fewest + 2)
+        .filter(|(node, _)| !is_taking_over(node))
+    else {
         return;
     };
     let (node, last) = (*node, owned.last().copied());
@@ -150,6 +156,7 @@ mod tests {
             node: NodeId(node),
             zone: zone.into(),
             avoid: BTreeSet::new(),
+            is_taking_over: false,
         }
     }
 
@@ -195,6 +202,17 @@ mod tests {
         let first = place(&nodes, &channels, &Placement::new(), usize::MAX);
         assert!(first[&NodeId(2)].contains(&ChannelId(1)));
         assert_eq!(place(&nodes, &channels, &first, usize::MAX), first);
+    }
+
+    #[test]
+    fn a_node_gives_nothing_back_during_a_takeover() {
+        let mut nodes = [candidate(1, ""), candidate(2, "")];
+        let channels = [1, 2].map(|id| (ChannelId(id), Some(NodeId(1))));
+        for (is_taking_over, kept) in [(true, 2), (false, 1)] {
+            nodes[0].is_taking_over = is_taking_over;
+            let placement = place(&nodes, &channels, &Placement::new(), usize::MAX);
+            assert_eq!(owned(&placement, 1).len(), kept);
+        }
     }
 
     #[test]

@@ -236,6 +236,7 @@ mod tests {
                     node: NodeId(node),
                     zone: String::new(),
                     avoid: BTreeSet::new(),
+                    is_taking_over: false,
                 };
                 let (mut candidates, channels) = ([1, 2, 3].map(candidate).into(), [(ChannelId(1), owner)]);
                 self.sidelines.apply(&mut candidates, &channels, self.now);

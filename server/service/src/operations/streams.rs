@@ -353,7 +353,8 @@ impl Frontend {
     }
 
     /// Tells the owner of an active stream that its metadata have changed, and waits until it acts on that. An owner
-    /// that cannot be asked answers for the stream only until its lease ends, and the next owner knows the change.
+    /// that cannot be asked is replaced only once its lease is not fresh, and the next owner knows the change. The former
+    /// one may still send records to sessions that were following the stream before.
     ///
     /// Until then the owner serves the stream as it was. So whoever finds in the metadata that records or a stream are
     /// gone calls this before a client is told: no later answer may have them again.

@@ -208,9 +208,13 @@ async fn connected(
                 let left = pending.abandon(&may_own);
                 due = left.then(|| Instant::now() + LAST_ANSWERS);
             }
-            _ = looks.tick(), if !pending.is_empty() => if !pending.give_up_overdue() {
-                break SILENT;
-            },
+            _ = looks.tick(), if !pending.is_empty() => {
+                // A request may have come through an old handle, after the last change.
+                pending.abandon(&may_own);
+                if !pending.give_up_overdue() {
+                    break SILENT;
+                }
+            }
             more = outgoing.recv() => match more {
                 Some(more) => next = Some(more),
                 None if pending.is_empty() => return None,

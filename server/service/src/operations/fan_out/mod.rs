@@ -72,6 +72,8 @@ pub enum Asked {
     Detached(oneshot::Receiver<Weak<Result<ReadReply, Refusal>>>),
     /// The answer to a detached question was dropped.
     Lapsed,
+    /// The shared question was refused, and its session has yet to look for the owner.
+    Refused(Refusal),
 }
 
 impl Future for Asked {
@@ -92,6 +94,7 @@ impl Future for Asked {
                 Poll::Ready(kept.map_or(Err(Refusal::Stopped), |reply| (*reply).clone()))
             }
             Self::Lapsed => Poll::Ready(Err(Refusal::Stopped)),
+            Self::Refused(refusal) => Poll::Ready(Err(refusal.clone())),
         }
     }
 }
@@ -120,7 +123,7 @@ impl Asked {
     /// The shared reply; `None` for a session that asked alone.
     pub fn poll_answered(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<EncodedReply>>> {
         match self {
-            Self::Alone(_) | Self::Detached(_) | Self::Lapsed => Poll::Ready(None),
+            Self::Alone(_) | Self::Detached(_) | Self::Lapsed | Self::Refused(_) => Poll::Ready(None),
             Self::WithOthers(shared) => shared.poll_unpin(cx).map(Some),
         }
     }

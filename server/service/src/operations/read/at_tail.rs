@@ -23,7 +23,10 @@ impl ReadSession {
             && self.read_limits().is_none()
             && self.phase == Phase::Following
             && self.frames.is_empty()
-            && !matches!(self.source, Source::Stored(_) | Source::Asked(Asked::Detached(_)))
+            && !matches!(
+                self.source,
+                Source::Stored(_) | Source::Asked(Asked::Detached(_) | Asked::Refused(_))
+            )
             && self.search.is_none()
             && self.confirming.is_none()
             && !self.uses_memory()
@@ -49,6 +52,11 @@ impl ReadSession {
             return Poll::Ready(false);
         };
         if let Poll::Ready(answered) = asked.poll_answered(cx) {
+            if let Some(Err(refusal)) = answered.as_ref().map(|it| &it.reply) {
+                // Asking the same owner again would wait again, if it is silent.
+                self.source = Source::Asked(Asked::Refused(refusal.clone()));
+                return Poll::Ready(false);
+            }
             self.source = Source::Unknown;
             let frontend = &self.frontend;
             // Without memory for a shared reply, each session reads by itself, within its own share.
