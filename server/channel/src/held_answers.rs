@@ -9,6 +9,7 @@ use tokio::sync::oneshot::Sender;
 
 use crate::lease::{Clearance, Heartbeat, Lease};
 use crate::message::{AppendAck, ReadReply, Refusal};
+use crate::stats::ChannelStats;
 
 /// An answer that is true only if no later owner served when it was made.
 pub(crate) enum Answer {
@@ -19,12 +20,22 @@ pub(crate) enum Answer {
 
 impl Answer {
     /// A requester that went away has no use for it.
-    fn finish(self, is_allowed: bool) {
-        let allowed = if is_allowed { Ok(()) } else { Err(Refusal::NoLease) };
+    fn send(self, stats: &ChannelStats) {
         match self {
-            Self::Tail(to, tail) => drop(to.send(allowed.map(|()| tail))),
-            Self::Read(to, reply) => drop(to.send(allowed.map(|()| reply))),
-            Self::FailedCondition(to, refusal) => drop(to.send(allowed.and(Err(refusal)))),
+            Self::Tail(to, tail) => drop(to.send(Ok(tail))),
+            Self::Read(to, reply) => {
+                stats.read_answered(&reply);
+                drop(to.send(Ok(reply)));
+            }
+            Self::FailedCondition(to, refusal) => drop(to.send(Err(refusal))),
+        }
+    }
+
+    fn refuse(self) {
+        match self {
+            Self::Tail(to, _) => drop(to.send(Err(Refusal::NoLease))),
+            Self::Read(to, _) => drop(to.send(Err(Refusal::NoLease))),
+            Self::FailedCondition(to, _) => drop(to.send(Err(Refusal::NoLease))),
         }
     }
 
@@ -42,10 +53,10 @@ impl Answer {
 pub(crate) struct HeldAnswers(VecDeque<(Heartbeat, Answer)>);
 
 impl HeldAnswers {
-    pub fn send(&mut self, lease: &Lease, answer: Answer) {
+    pub fn send(&mut self, lease: &Lease, stats: &ChannelStats, answer: Answer) {
         match lease.clearance() {
-            Clearance::Now => answer.finish(true),
-            Clearance::Never => answer.finish(false),
+            Clearance::Now => answer.send(stats),
+            Clearance::Never => answer.refuse(),
             Clearance::After(heartbeat) => {
                 // So that there are not many more answers than open requests.
                 if self.0.len() == self.0.capacity() {
@@ -67,9 +78,9 @@ impl HeldAnswers {
     }
 
     /// Sends the answers that a grant has confirmed. Without a valid lease, it refuses the others.
-    pub fn release(&mut self, lease: &Lease) {
+    pub fn release(&mut self, lease: &Lease, stats: &ChannelStats) {
         while let Some((_, answer)) = self.0.pop_front_if(|(heartbeat, _)| lease.confirms(*heartbeat)) {
-            answer.finish(true);
+            answer.send(stats);
         }
         if !lease.is_valid() {
             self.refuse_all();
@@ -78,24 +89,27 @@ impl HeldAnswers {
 
     pub fn refuse_all(&mut self) {
         for (_, answer) in std::mem::take(&mut self.0) {
-            answer.finish(false);
+            answer.refuse();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use futures::FutureExt;
     use tokio::sync::oneshot::{self, Receiver};
 
     use super::*;
     use crate::lease::tests::{TTL, lease};
+    use crate::message::ReadView;
 
     const TAIL: StreamPosition = StreamPosition::new(7, 1);
 
     fn check_tail(held: &mut HeldAnswers, lease: &Lease) -> Receiver<Result<StreamPosition, Refusal>> {
         let (to, answer) = oneshot::channel();
-        held.send(lease, Answer::Tail(to, TAIL));
+        held.send(lease, &ChannelStats::default(), Answer::Tail(to, TAIL));
         answer
     }
 
@@ -109,13 +123,13 @@ mod tests {
         let mut answer = check_tail(&mut held, &lease);
         lease.grant(earlier, TTL);
         assert!(held.decided(&lease).now_or_never().is_none());
-        held.release(&lease);
+        held.release(&lease, &ChannelStats::default());
         assert!(answer.try_recv().is_err());
         let later = lease.ask();
         clocks.advance(2000);
         lease.grant(later, TTL);
         assert!(held.decided(&lease).now_or_never().is_some());
-        held.release(&lease);
+        held.release(&lease, &ChannelStats::default());
         assert_eq!(answer.try_recv(), Ok(Ok(TAIL)));
     }
 
@@ -125,10 +139,31 @@ mod tests {
         lease.grant(lease.ask(), TTL);
         clocks.advance(400);
         let (to, mut condition) = oneshot::channel();
-        held.send(&lease, Answer::FailedCondition(to, Refusal::WrongKey));
+        held.send(&lease, &ChannelStats::default(), Answer::FailedCondition(to, Refusal::WrongKey));
         tokio::join!(biased; held.decided(&lease), async { clocks.advance(2600) });
-        held.release(&lease);
+        held.release(&lease, &ChannelStats::default());
         assert_eq!(condition.try_recv(), Ok(Err(Refusal::NoLease)));
+    }
+
+    #[test]
+    fn only_reads_that_are_answered_are_counted() {
+        let ((clocks, lease), mut held, stats) = (lease(), HeldAnswers::default(), ChannelStats::default());
+        lease.grant(lease.ask(), TTL);
+        for wait_ms in [0, 400, 2600] {
+            clocks.advance(wait_ms);
+            let view = ReadView {
+                tail: TAIL,
+                trim: 0,
+                trim_point: 0,
+                closed_at: None,
+                unflushed: Default::default(),
+            };
+            let frames = Arc::from([]);
+            let read = Answer::Read(oneshot::channel().0, ReadReply::Frames { frames, view });
+            held.send(&lease, &stats, read);
+        }
+        held.release(&lease, &stats);
+        assert_eq!(stats.reads_in_memory.get(), 1);
     }
 
     #[test]

@@ -295,7 +295,7 @@ impl ChannelTask {
                     self.go_on_with_arrived(now);
                 }
                 Event::Evict => self.state.evict(),
-                Event::Lease => self.waiting.answers.release(&self.lease),
+                Event::Lease => self.waiting.answers.release(&self.lease, &self.stats),
                 Event::Deadline | Event::Queues => {}
                 Event::Channels if planted(Bug::WithdrawnInAnyEpoch) => {}
                 Event::Channels => {
@@ -451,7 +451,7 @@ impl ChannelTask {
                     self.state.check_tail(stream, now)
                 };
                 match tail {
-                    Ok(tail) => self.waiting.answers.send(&self.lease, Answer::Tail(reply, tail)),
+                    Ok(tail) => self.waiting.answers.send(&self.lease, &self.stats, Answer::Tail(reply, tail)),
                     Err(refusal) => drop(reply.send(Err(refusal))),
                 }
             }
@@ -654,7 +654,7 @@ impl ChannelTask {
         for effect in self.state.take_effects() {
             match effect {
                 Effect::Append(reply, Err(refusal)) if refusal.is_condition() => {
-                    held.send(lease, Answer::FailedCondition(reply, refusal));
+                    held.send(lease, &self.stats, Answer::FailedCondition(reply, refusal));
                 }
                 // A requester that went away has no use for the answer.
                 Effect::Append(reply, answer) => drop(reply.send(answer)),
@@ -663,10 +663,7 @@ impl ChannelTask {
                     drop(reply.send(Ok(answer)));
                 }
                 Effect::Followed(reply, _) => drop(reply.send(Err(Refusal::NoLease))),
-                Effect::Read(reply, Ok(answer)) => {
-                    self.stats.read_answered(&answer);
-                    held.send(lease, Answer::Read(reply, answer));
-                }
+                Effect::Read(reply, Ok(answer)) => held.send(lease, &self.stats, Answer::Read(reply, answer)),
                 Effect::Read(reply, answer) => drop(reply.send(answer)),
                 Effect::Closed { stream, streamlet } => closed.push((stream, streamlet)),
             }
@@ -781,7 +778,7 @@ impl ChannelTask {
         self.state.stop();
         // The next owner finds deletions in the metadata and closes their streamlets.
         self.answer();
-        self.waiting.answers.release(&self.lease);
+        self.waiting.answers.release(&self.lease, &self.stats);
         self.waiting.answers.refuse_all();
         self.departures.end();
         while let Some(append) = self.waiting.appends.next() {
