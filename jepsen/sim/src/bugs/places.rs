@@ -17,7 +17,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::ShownBeforeDurable => ("followers", Series("loss")),
         Bug::AckTailBeforeDurable => ("plain", Drawn("store-slow")),
         Bug::LeaseFromGrant => ("watched", Series("slow-grant")),
-        Bug::FollowedFromFirst => ("watched", Series("other-leader")),
+        Bug::FollowedFromFirst => ("watched", Rounds("refuse:leader:2-3.5", 4.0)),
         Bug::TimestampForgotten => ("resting", Drawn("crash")),
         Bug::RestUnremembered => ("resting", Series("absence")),
         Bug::DeletedByName => ("recreate", Series("far-behind")),
@@ -32,10 +32,10 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::FirstReadAsFollower => ("watched", Series("suspicion")),
         Bug::ShortWaitBeforeVersion => ("watched", Drawn("release,refuse")),
         Bug::OwnStallCounts | Bug::OneVoterElects => ("plain", Series("false-alarm")),
-        Bug::OwnerReplaced => ("watched", Planned(OWNER_IS_DEAF)),
+        Bug::OwnerReplaced => ("watched", Series("handover")),
         Bug::CondemnedGranted => ("watched", Planned(OWNER_SPEAKS_AGAIN)),
-        Bug::OneVoterCounts => ("watched", Planned(LEADER_IS_HEARD_BY_ONE)),
-        Bug::UnknownAsRefused => ("many", Planned(ANSWERS_ARE_LOST)),
+        Bug::OneVoterCounts => ("watched", Rounds(LEADER_IS_HEARD_BY_ONE, 5.0)),
+        Bug::UnknownAsRefused => ("many", Rounds(ANSWERS_ARE_LOST, 4.0)),
         Bug::TokenForgotten => ("fenced", Drawn("crash")),
         Bug::TrimForgotten => ("trims", Drawn("crash")),
         // It shows at a takeover whose last portion has no fence.
@@ -110,7 +110,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::CommitBeforeChunks => ("sessions", Rounds(SOURCES_DIE_WITHOUT_A_CHUNK, 3.0)),
         Bug::WaitingUncounted => ("skewed", Drawn("none")),
         Bug::FlushOfAnyEpoch => ("plain", Planned(OWNER_COMES_BACK)),
-        Bug::UnnamedSwept => ("plain", Planned(COMMITS_ARE_LATE)),
+        Bug::UnnamedSwept => ("plain", Rounds(COMMITS_ARE_LATE, 3.2)),
         Bug::SealsSwept => ("watched", Planned(OWNER_WAKES_LATE)),
         Bug::RetiredWithStreams | Bug::ReopenedAsNew | Bug::RetiredWithoutHeir => {
             ("many", Series("retirement"))
@@ -283,7 +283,6 @@ pub(super) fn place(bug: Bug) -> Setup {
                     | Bug::PackedSwept
                     | Bug::RetainedTooShort
                     | Bug::DeletedUnlessEmpty
-                    | Bug::OneVoterCounts
                     | Bug::GoneUntold
                     | Bug::BackupSkipsPacked
                     | Bug::PruneBesideBackup
@@ -336,20 +335,22 @@ pub(super) fn place(bug: Bug) -> Setup {
             // Streams that are first used while a node does not hear of it, or that nobody uses for a while.
             Bug::DormantUnconfirmed | Bug::RestUnflushed => Some(400),
             Bug::BackupSkipsGone => Some(200),
-            Bug::RecoveryTrustsTentative => Some(10),
+            Bug::RecoveryTrustsTentative | Bug::UnknownAsRefused => Some(10),
             Bug::OwnerReplaced
             | Bug::ExpireEarly
             | Bug::CondemnedGranted
             | Bug::GrantUnconfirmed
             | Bug::OneVoterCounts
-            | Bug::UnknownAsRefused => Some(20),
+            | Bug::FollowedFromFirst => Some(20),
             _ => None,
         },
         patience_ms: match bug {
             // The append has to be waiting still when the target hears that its epoch is over.
             Bug::WithdrawnInAnyEpoch | Bug::UndecidedAsRefused => Some(12_000),
+            Bug::UnknownAsRefused => Some(6_000),
             // Whoever waits for the former owner does not append through the next one while both answer.
-            Bug::OwnerReplaced | Bug::ExpireEarly | Bug::CondemnedGranted | Bug::OneVoterCounts => Some(300),
+            Bug::ExpireEarly | Bug::CondemnedGranted => Some(300),
+            Bug::OwnerReplaced | Bug::OneVoterCounts | Bug::FollowedFromFirst => Some(200),
             // Otherwise all clients soon wait for the survivor, and the streams that move have no appends.
             Bug::RecoveryAdoptsVoid | Bug::RecoveryDropsSpeculative => Some(300),
             Bug::RecoveryTrustsTentative => Some(200),
@@ -406,27 +407,23 @@ pub(super) fn note(bug: Bug) -> Option<&'static str> {
     }
 }
 
-/// The owner hears neither that it is one no more, nor, from the store, that it is fenced.
-const OWNER_IS_DEAF: &str =
-    "hold:follower:1-5,store-hold:follower:1-5,hold:follower:8-12,store-hold:follower:8-12";
-
 /// The owner is given up, and heard again before the group knows of it. Then it is deaf once more, for less than a lease.
 const OWNER_SPEAKS_AGAIN: &str = "hold:follower:1-3.7,hold:follower:4.7-9,store-hold:follower:4.7-9";
 
-/// The leader is an owner, too. One voter alone hears it for some time longer, and what it writes is slow to land.
-const LEADER_IS_HEARD_BY_ONE: &str = "partition:follower+leader:1-12,hold:leader:7-12,store-hold:leader:7-12";
+/// The leader is an owner, too. One voter alone hears it for a second longer, and then both suspect it.
+const LEADER_IS_HEARD_BY_ONE: &str = "refuse:follower+leader:1-3.5,refuse:leader:2-3.5";
 
-/// The leader gives the owner up, and all others reach it as before. The store is well again when the next owner comes,
-/// so that this one comes across a seal before all clients give up whose chunks landed while the answer was lost.
-const ANSWERS_ARE_LOST: &str = "hold:follower+leader:1-3.7,store-flaky:1:1.5-3.2,\
-                                hold:follower+leader:7-9.7,store-flaky:1:7.5-9.2,\
-                                hold:follower+leader:13-15.7,store-flaky:1:13.5-15.2";
+/// The leader gives the owner up while it waits for chunks that have landed without an answer. The store is well again when
+/// the next owner comes.
+const ANSWERS_ARE_LOST: &str = "store-flaky:1:1-2,refuse:follower+leader:1.8-2.6";
 
 /// The source's flush stalls until the offer is withdrawn. The stream then moves there after all, and the target dies.
 const OFFERS_GO_VOID: &str = "segment-hold@offered:source:1-3.6,moves:owner:1-3.8,crash:target:4-4.2";
 
-/// The target has withdrawn the offer when the source's decision arrives, and its chunks are replayed.
-const DECISIONS_ARE_LATE: &str = "hold@asked:source+leader:1-3.9,moves:owner:1-2,crash:target:4.6-4.8";
+/// The target has withdrawn the offer when the source's decision arrives, and its chunks are replayed. A slow flush takes
+/// half of that time, because a longer silence would end the source's epoch.
+const DECISIONS_ARE_LATE: &str =
+    "segment-hold@cut:source:1-2.5,hold@asked:source+leader:1-3.9,moves:owner:1-1.2,crash:target:4.6-4.8";
 
 /// The target has another epoch when the source's decision arrives, and its chunks are replayed again later.
 const TARGETS_END_BEFORE_THE_DECISION: &str =
@@ -446,6 +443,5 @@ const OWNER_WAKES_LATE: &str = "hold:follower:1-14,store-hold:follower:1-11";
 /// The owner's flush arrives when there is another owner, which has not flushed yet.
 const OWNER_COMES_BACK: &str = "hold:follower:1-6,hold:follower:9-14,hold:follower:17-22";
 
-/// Flushes that are written and wait to be named, for as long as a lease lasts.
-const COMMITS_ARE_LATE: &str =
-    "hold:follower:1-4.8,hold:follower:6-9.8,hold:follower:11-14.8,hold:follower:16-19.8";
+/// Flushes that are written and wait to be named, almost until their owner is suspected.
+const COMMITS_ARE_LATE: &str = "hold:follower:1-2.4,hold:follower:2.6-4";

@@ -117,11 +117,12 @@ impl Control {
         };
         let (now, mut term) = (Instant::now(), self.term());
         let Some(term) = term.as_mut() else { return false };
-        let is_late = term
-            .reports
-            .get(&node)
-            .is_some_and(|report| report.at.elapsed() >= self.patience());
-        if is_late && planted(Bug::WorkerForgottenOwning) {
+        if planted(Bug::WorkerForgottenOwning)
+            && term
+                .reports
+                .get(&node)
+                .is_some_and(|it| it.at.elapsed().as_millis() > 150)
+        {
             return true;
         }
         if !is_silent {
