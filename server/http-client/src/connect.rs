@@ -20,8 +20,10 @@ const S2_BASIN_URL: &str = "https://{basin}.b.s2.dev";
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that does not answer a ping within this time is replaced.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// Bytes that one response may receive before they are read. This is what limits memory.
-const STREAM_WINDOW: u32 = 2 << 20;
+/// Bytes that the responses of all jobs may receive before they are read. This is what limits memory, and the rate at a
+/// distance.
+const WINDOWS: usize = 16 << 20;
+const STREAM_WINDOW_MIN: usize = 2 << 20;
 /// Larger than the windows of all sessions on a connection, so that a waiting session blocks no other.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -136,7 +138,7 @@ impl Endpoint {
             ..*settings
         };
         let clients = (0..jobs.div_ceil(JOBS_PER_CONNECTION))
-            .map(|_| settings.client(|builder| for_sessions(builder, version)))
+            .map(|_| settings.client(|builder| for_sessions(builder, version, jobs)))
             .collect::<Result<_>>()?;
         Ok(Self {
             side,
@@ -150,11 +152,11 @@ impl Endpoint {
     }
 }
 
-fn for_sessions(builder: ClientBuilder, version: Version) -> ClientBuilder {
+fn for_sessions(builder: ClientBuilder, version: Version, jobs: usize) -> ClientBuilder {
     let builder = builder
         // A redirect would take encryption keys to another host.
         .redirect(redirect::Policy::none())
-        .http2_initial_stream_window_size(STREAM_WINDOW)
+        .http2_initial_stream_window_size((WINDOWS / jobs).max(STREAM_WINDOW_MIN) as u32)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(PING_INTERVAL)

@@ -226,7 +226,7 @@ impl Appender {
     fn has_room(&self) -> bool {
         let in_flight: u64 = self.unacknowledged.iter().map(|it| it.metered_bytes).sum();
         self.session.as_ref().is_none_or(|it| it.input_until().is_some())
-            && self.unacknowledged.len() < self.mode.in_flight_max()
+            && self.unacknowledged.len() < self.mode.in_flight_max().min(self.window.batches(Instant::now()))
             && in_flight < self.window.bytes(Instant::now())
     }
 

@@ -29,10 +29,10 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Batches, of up to 1 MiB each, that may await their acknowledgement.
+    /// The most batches that may await their acknowledgement.
     pub fn in_flight_max(self) -> usize {
         match self {
-            Self::Pipelined => 16,
+            Self::Pipelined => 256,
             Self::OneBatch => 1,
         }
     }

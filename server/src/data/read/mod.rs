@@ -1,5 +1,6 @@
 //! `millrace read`: prints a range of records, or follows a stream.
 
+mod checkpoint;
 mod prefix;
 
 use std::io::{self, IsTerminal};

@@ -1,7 +1,7 @@
-//! `millrace read --prefix`: reads the matching streams one at a time, in the order of their names.
+//! `millrace read --prefix`: prints the matching streams in the order of their names. It reads groups of small ones at once.
 //!
-//! To follow them, it lists their tails again and reads those that have moved. So it holds one session at most, and
-//! does not keep idle streams from expiring. Memory holds a page of the list, a batch, and a position per followed stream.
+//! To follow them, it lists their tails again and reads those that have moved. So it does not keep idle streams from
+//! expiring. Memory holds a page of the list, a group's records, and a position per followed stream.
 //!
 //! `--last` counts back from the start of the command. The list is no snapshot, so on its later pages only timestamps
 //! show which records have arrived since.
@@ -11,45 +11,28 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use millrace_api::error::ErrorCode;
-use millrace_api::json::{Rfc3339, StreamInfo, StreamSummary};
+use futures::future::join_all;
+use millrace_api::json::{Rfc3339, StreamInfo};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
+use millrace_api::position::{StreamPosition, Timestamp};
 use millrace_api::printable;
 use millrace_http_client::escaped;
 use millrace_server_base::env::Env;
 use millrace_server_base::prefixes;
 use tokio::time::{Instant, sleep};
 
+use super::checkpoint::Checkpoint;
 use super::{Printer, ReadArgs};
 use crate::data::args::{Position, StreamPath};
 use crate::data::connection::Stream;
-use crate::data::cursor::{Source, listed_tag};
 use crate::data::describe::Pages;
 use crate::data::failure::{Exit, Result};
 use crate::data::note;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FOLLOWED_STREAMS_MAX: usize = 100_000;
-
-/// How far one stream has been read.
-#[derive(Default)]
-struct Checkpoint {
-    /// `None` until reading has started.
-    next: Option<SeqNum>,
-    tag: Option<u64>,
-    /// The tail up to which the stream was skipped, before its `tag` was known.
-    skipped: Option<StreamPosition>,
-    /// The tail at the first attempt, from which `last` counts back.
-    first_tail: Option<SeqNum>,
-    /// The start of the command, if records from then on may precede `first_tail`.
-    new_from: Option<Timestamp>,
-    last: Option<u64>,
-    /// Why the latest attempt failed.
-    failed: Option<Exit>,
-    /// The stream is closed, and was read to its end.
-    is_complete: bool,
-}
+/// Small streams that are read at once.
+const AHEAD_STREAMS_MAX: u64 = 32;
 
 /// The start of a follower, by the server's clock.
 #[derive(Clone, Copy)]
@@ -91,6 +74,17 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
         at: Instant::now(),
     };
     let ((basin, prefix), endpoint) = (&args.name, args.connection.endpoint().await?);
+    let stream_of = |info: &StreamInfo, retries: bool| -> Result<Stream> {
+        let path = StreamPath {
+            basin: basin.clone(),
+            stream: info.name.clone(),
+        };
+        let mut stream = args.connection.stream_at(endpoint.clone(), &path)?;
+        if !retries {
+            stream.retry_for = Duration::ZERO;
+        }
+        Ok(stream)
+    };
     let mut printer = Printer::new(args);
     // The creation time tells a stream from an earlier one of the same name.
     let mut checkpoints = BTreeMap::<(StreamName, Rfc3339), Checkpoint>::new();
@@ -109,33 +103,36 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
             if is_first_page {
                 start = start.corrected(pages.date_ms);
             }
-            for info in page {
-                has_match = true;
-                let key = (info.name.clone(), info.created_at);
+            has_match |= !page.is_empty();
+            let mut listed = page.into_iter().map(|info| {
                 let is_late = args.follow && (!is_first_page || info.summary.is_none());
                 let may_have_grown =
                     is_late && info.summary.as_ref().is_none_or(|it| start.precedes(it.tail));
                 let last = last.filter(|_| !may_have_grown || info.created_at.0 < start.ms);
-                let mut checkpoint = previous.remove(&key).unwrap_or(Checkpoint {
-                    last,
-                    new_from: last.filter(|_| may_have_grown).map(|_| start.ms),
-                    ..Checkpoint::default()
-                });
-                let path = StreamPath {
-                    basin: basin.clone(),
-                    stream: info.name.clone(),
-                };
-                let mut stream = args.connection.stream_at(endpoint.clone(), &path)?;
-                if args.follow {
-                    // The next pass retries, so that a failing stream does not delay the others.
-                    stream.retry_for = Duration::ZERO;
-                }
-                refused = refused.or(checkpoint.visit(&stream, &info, &mut printer).await?);
-                if printer.is_done() {
-                    break 'passes;
-                }
-                if args.follow {
-                    checkpoints.insert(key, checkpoint);
+                let new = Checkpoint::new(last, last.filter(|_| may_have_grown).map(|_| start.ms));
+                let known = previous.remove(&(info.name.clone(), info.created_at));
+                (info, known.unwrap_or(new))
+            });
+            while listed.len() > 0 {
+                let group = next_group(&mut listed, &printer);
+                let read_ahead = join_all(group.iter().map(async |(info, checkpoint)| {
+                    if !checkpoint.may_read_ahead(info, args) {
+                        return None;
+                    }
+                    let stream = stream_of(info, false).ok()?;
+                    checkpoint.read_ahead(&stream, info, args).await
+                }));
+                let read_ahead = read_ahead.await;
+                for ((info, mut checkpoint), ahead) in group.into_iter().zip(read_ahead) {
+                    // A follower's next pass retries, so that a failing stream does not delay the others.
+                    let stream = stream_of(&info, !args.follow)?;
+                    refused = refused.or(checkpoint.visit(&stream, &info, ahead, &mut printer).await?);
+                    if printer.is_done() {
+                        break 'passes;
+                    }
+                    if args.follow {
+                        checkpoints.insert((info.name, info.created_at), checkpoint);
+                    }
                 }
             }
             is_first_page = false;
@@ -160,6 +157,24 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
         sleep(POLL_INTERVAL).await;
     }
     refused.map_or(Ok(()), |exit| Err(exit.because("some streams could not be read")))
+}
+
+/// The next streams, of which a limited number are read ahead. With `--count`, it reads none that it may not need.
+fn next_group(
+    listed: &mut impl Iterator<Item = (StreamInfo, Checkpoint)>,
+    printer: &Printer<'_>,
+) -> Vec<(StreamInfo, Checkpoint)> {
+    let (args, mut group, mut ahead) = (printer.args, Vec::new(), 0);
+    let mut wanted = args.count.map_or(u64::MAX, |count| count - printer.printed);
+    for (info, checkpoint) in listed {
+        ahead += u64::from(checkpoint.may_read_ahead(&info, args));
+        wanted = wanted.saturating_sub(checkpoint.unread_records(&info));
+        group.push((info, checkpoint));
+        if ahead == AHEAD_STREAMS_MAX || wanted == 0 {
+            break;
+        }
+    }
+    group
 }
 
 /// One line for all streams that the latest pass no longer found.
@@ -190,120 +205,6 @@ async fn next_page(pages: &mut Pages<'_>, follows: bool) -> Result<Option<Vec<St
                 sleep(POLL_INTERVAL).await;
             }
             done => return done,
-        }
-    }
-}
-
-/// Fails if the record before `tail` is now another one. Without an earlier tag, only this shows a restore.
-async fn check_not_replaced(stream: &Stream, tail: StreamPosition) -> Result<()> {
-    let Some(last) = tail.seq_num.checked_sub(1) else {
-        return Ok(());
-    };
-    let found = stream.query(async || stream.api.read(last, 1).await).await?;
-    if found
-        .iter()
-        .any(|it| it.seq_num == last && it.timestamp != tail.timestamp)
-    {
-        return Err(Exit::Other.because(format!(
-            "the stream was restored while the command ran, and has lost records before {}; read it again",
-            tail.seq_num
-        )));
-    }
-    Ok(())
-}
-
-impl Checkpoint {
-    /// Catches up, and reports a failure of this stream alone. Returns its exit code if the stream is given up.
-    async fn visit(
-        &mut self,
-        stream: &Stream,
-        info: &StreamInfo,
-        printer: &mut Printer<'_>,
-    ) -> Result<Option<Exit>> {
-        if !matches!(self.failed, None | Some(Exit::Unavailable | Exit::NotFound)) {
-            return Ok(self.failed);
-        }
-        let (path, follows, failed_before) = (&stream.path, printer.args.follow, self.failed.take());
-        let Err(failure) = self.catch_up(stream, info, printer).await else {
-            let is_at_end = |it: &StreamSummary| it.closed && self.next == Some(it.tail.seq_num);
-            self.is_complete = info.summary.as_ref().is_some_and(is_at_end);
-            return Ok(None);
-        };
-        self.failed = Some(failure.exit);
-        match failure.exit {
-            _ if self.failed == failed_before => {}
-            // It had expired, or was an unfinished fork, when it was listed.
-            Exit::NotFound if info.summary.is_none() && self.next.is_none() => {}
-            Exit::NotFound => note(&format!(
-                "millrace: warning: {path} was deleted while it was read"
-            )),
-            Exit::Unavailable if follows => note(&format!("millrace: warning: {path}: {failure}; retrying")),
-            exit if failure.code.is_some_and(|code| code != ErrorCode::Authn) => {
-                note(&format!("millrace: {path}: {failure}"));
-                return Ok(Some(exit));
-            }
-            exit => return Err(exit.because(format!("{path}: {failure}"))),
-        }
-        Ok(None)
-    }
-
-    /// Prints the stream up to its listed tail. After a failure, another call continues with the next record.
-    async fn catch_up(
-        &mut self,
-        stream: &Stream,
-        info: &StreamInfo,
-        printer: &mut Printer<'_>,
-    ) -> Result<()> {
-        let args = printer.args;
-        self.first_tail = self
-            .first_tail
-            .or(info.summary.as_ref().map(|it| it.tail.seq_num));
-        if let Some(summary) = &info.summary
-            && self.has_nothing_to_read(summary, args.from)
-        {
-            self.next = Some(summary.tail.seq_num);
-            self.skipped = Some(summary.tail).filter(|_| self.tag.is_none());
-            return Ok(());
-        }
-        // Before any read, which could create a deleted stream again.
-        let source = Source::listed(stream, info, self.tag, self.next.unwrap_or(0)).await?;
-        if let Some(tail) = self.skipped.filter(|_| source.tag() != listed_tag(info)) {
-            check_not_replaced(stream, tail).await?;
-        }
-        self.skipped = None;
-        let tail = match &info.summary {
-            Some(summary) => summary.tail.seq_num,
-            None => stream.tail_by_reading().await?,
-        };
-        let range = match self.next {
-            Some(next) if next > tail => {
-                return Err(Exit::Other.because(format!(
-                    "the stream has lost records before {next}, as in a restore; read it again"
-                )));
-            }
-            Some(next) => next..tail,
-            None => {
-                let mut end = *self.first_tail.get_or_insert(tail);
-                if let Some(ms) = self.new_from {
-                    end = end.min(stream.locate(Position::Time(ms)).await?);
-                }
-                args.range(&source, self.last, end).await?
-            }
-        };
-        printer.expected = self.next.or(self.last.map(|_| range.start));
-        let done = printer.print_range(&source, range.start, Some(range.end)).await;
-        (self.next, self.tag) = (printer.expected, source.tag());
-        done?;
-        printer.warn_of_gap(&stream.path, range.end);
-        self.next = Some(range.end);
-        Ok(())
-    }
-
-    fn has_nothing_to_read(&self, summary: &StreamSummary, from: Option<Position>) -> bool {
-        let is_early = matches!(from, Some(Position::Time(from)) if summary.tail.timestamp < from);
-        match self.next {
-            Some(next) => next == summary.tail.seq_num,
-            None => summary.records == 0 || (self.last == Some(0) && self.new_from.is_none()) || is_early,
         }
     }
 }

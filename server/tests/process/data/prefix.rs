@@ -173,3 +173,26 @@ async fn a_prefix_in_another_spelling_is_explained() {
     let ran = shell.run("echo 1 | $M append $B/'p/*'; $M list $B/'p/*'").await;
     assert!(!ran.assert_prints("p/*").says("warning"));
 }
+
+#[tokio::test]
+async fn small_streams_are_requested_together_and_printed_in_order() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell
+        .ok("for n in 1 2 3 4; do echo $n | $M append $B/p/$n; done; seq 50000 | $M append $B/p/2")
+        .await;
+    let mut kinds = String::new();
+    let note = |request: &mut Request<Incoming>| {
+        kinds.extend(request.uri().path().ends_with("/export").then_some('e'));
+        kinds.extend(is_session(request).then_some('s'));
+        true
+    };
+    let ran = shell
+        .run_with_race("read $B/p/ --prefix", note, "true", None)
+        .await;
+    let bodies = ran
+        .stdout
+        .lines()
+        .map(|line| line.split_once('\t').unwrap().1.parse::<u32>().unwrap());
+    assert!(bodies.eq([1, 2].into_iter().chain(1..=50_000).chain([3, 4])));
+    assert!(kinds.starts_with("eee"), "{kinds}");
+}
