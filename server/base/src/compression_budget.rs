@@ -10,32 +10,35 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// For each of the runtime's threads. The slowest content then takes about a fifth of their time. Zstd gets twice as much.
-const GZIP_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
-/// So much of that rate can be used at once.
-const BURST: Duration = Duration::from_secs(1);
+use crate::time_budget::TimeBudget;
+
+/// Compression may take one part in so many of the time of the runtime's threads.
+const PART: u32 = 5;
+/// The share of this much time can be used at once.
+const BURST: Duration = Duration::from_secs(2);
 
 /// Clones share it.
 #[derive(Clone, Default)]
-pub struct CompressionBudget {
-    paid_until: Arc<Mutex<Option<Instant>>>,
-}
+pub struct CompressionBudget(Arc<Mutex<TimeBudget>>);
 
 impl CompressionBudget {
-    pub fn try_take(&self, coding: Compression, bytes: usize) -> bool {
-        let per_thread = match coding {
-            Compression::None => return true,
-            Compression::Gzip => GZIP_BYTES_PER_SECOND,
-            Compression::Zstd => 2.0 * GZIP_BYTES_PER_SECOND,
-        };
-        let rate = per_thread * Handle::current().metrics().num_workers() as f64;
-        let (now, mut paid_until) = (Instant::now(), self.paid_until.lock());
-        let from = paid_until.map_or(now, |it| it.max(now));
-        let has_room = from < now + BURST;
-        if has_room {
-            *paid_until = Some(from + Duration::from_secs_f64(bytes as f64 / rate));
-        }
-        has_room
+    pub fn has_room(&self) -> bool {
+        let now = Instant::now();
+        self.0.lock().ready_at(BURST, now) == now
+    }
+
+    /// One thread has compressed for this long.
+    pub fn charge(&self, time: Duration) {
+        let threads = Handle::current().metrics().num_workers() as u32;
+        self.0.lock().charge(time * PART / threads, Instant::now());
+    }
+
+    /// Runs `compress`, and charges its time.
+    pub fn timed<T>(&self, compress: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let compressed = compress();
+        self.charge(began.elapsed());
+        compressed
     }
 
     pub fn limit(&self, wanted: Compression) -> BudgetedCompression {
@@ -48,17 +51,47 @@ impl CompressionBudget {
 #[derive(Clone)]
 pub struct BudgetedCompression {
     pub wanted: Compression,
-    budget: Option<CompressionBudget>,
+    /// `None` if no compression is wanted.
+    pub budget: Option<CompressionBudget>,
 }
 
 impl BudgetedCompression {
-    /// The compression for a message of this length, which it charges.
-    pub fn take(&self, len: usize) -> Compression {
+    /// Calls `encode` with the compression for a message of this length, and charges its time.
+    pub fn encode<T>(&self, len: usize, encode: impl FnOnce(Compression) -> T) -> T {
         match &self.budget {
-            Some(budget) if len >= S2S_COMPRESS_MIN && !budget.try_take(self.wanted, len) => {
-                Compression::None
+            Some(budget) if len >= S2S_COMPRESS_MIN && budget.has_room() => {
+                budget.timed(|| encode(self.wanted))
             }
-            _ => self.wanted,
+            _ => encode(Compression::None),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn compression_gets_a_fifth_of_the_time_after_a_burst() {
+        let (budget, mut compressions) = (CompressionBudget::default(), 0);
+        for _ in 0..1000 {
+            if budget.has_room() {
+                budget.charge(Duration::from_millis(10));
+                compressions += 1;
+            }
+            tokio::time::advance(Duration::from_millis(10)).await;
+        }
+        assert_eq!(compressions, 40 + 200);
+    }
+
+    #[tokio::test]
+    async fn the_time_of_an_encoding_is_charged() {
+        let compression = CompressionBudget::default().limit(Compression::Gzip);
+        let began = Instant::now();
+        compression.encode(S2S_COMPRESS_MIN, |_| {
+            while began.elapsed() < Duration::from_millis(20) {}
+        });
+        let budget = *compression.budget.unwrap().0.lock();
+        assert!(budget.ready_at(Duration::ZERO, began) > began + Duration::from_millis(20));
     }
 }

@@ -24,6 +24,7 @@ pub mod socket;
 pub mod space;
 pub mod striped;
 pub mod text_file;
+pub mod time_budget;
 pub mod tls;
 pub mod top;
 pub mod traces;

@@ -63,7 +63,7 @@ pub(super) fn records(compression: &BudgetedCompression, response: ReadResponse)
     let mut message = plain.clone();
     message[0].advance(HEAD_LEN);
     let len = message.iter().map(Bytes::len).sum();
-    let Some(compressed) = compress(&message, len, compression.take(len)) else {
+    let Some(compressed) = compression.encode(len, |coding| compress(&message, len, coding)) else {
         return plain;
     };
     let mut framed = BytesMut::with_capacity(HEAD_LEN + compressed.len());

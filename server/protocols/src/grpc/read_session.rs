@@ -92,23 +92,8 @@ fn message(event: ReadEvent) -> ReadResponse {
 #[cfg(test)]
 mod tests {
     use millrace_api::id::StreamId;
-    use millrace_server_base::compression_budget::CompressionBudget;
-    use millrace_server_service::operations::types::RecordBatch;
 
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn batches_beyond_the_compression_budget_are_sent_uncompressed() {
-        let mut encoder = Messages(CompressionBudget::default().limit(Compression::Gzip));
-        let is_compressed = |_: &u8| {
-            let batch = RecordBatch {
-                parts: vec![vec![0; 1 << 20].into()],
-                ..RecordBatch::default()
-            };
-            encoder.encode(ReadEvent::Batch(batch)).unwrap().concat().len() < 1 << 20
-        };
-        assert_eq!((0..10).filter(is_compressed).count(), 8);
-    }
 
     #[test]
     fn a_session_resumes_only_where_its_history_is_intact() {

@@ -8,6 +8,7 @@
 //! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
@@ -17,12 +18,12 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
-use futures::future::{self, AndThen, BoxFuture, Either, Ready, TryFutureExt};
+use futures::future::{self, AndThen, BoxFuture, Either, Ready, TryFutureExt, TryJoin};
 use http_body_util::BodyExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::s2s::Compression as Coding;
 use millrace_api::s2s::encode::compress;
-use millrace_server_base::compression_budget::{BudgetedCompression, CompressionBudget};
+use millrace_server_base::compression_budget::CompressionBudget;
 use millrace_server_base::memory::Held;
 use millrace_server_service::cipher::RequestKey;
 use tower::{Layer, Service};
@@ -42,11 +43,11 @@ const YAML: &str = "application/yaml";
 type Which = And<SizeAbove, WithinBudget>;
 
 #[derive(Clone)]
-pub(crate) struct WithinBudget(BudgetedCompression);
+pub(crate) struct WithinBudget(Option<CompressionBudget>);
 
 impl Predicate for WithinBudget {
-    fn should_compress<B: http_body::Body>(&self, response: &http::Response<B>) -> bool {
-        self.0.take(response.body().size_hint().lower() as usize) == self.0.wanted
+    fn should_compress<B: http_body::Body>(&self, _: &http::Response<B>) -> bool {
+        self.0.as_ref().is_none_or(CompressionBudget::has_room)
     }
 }
 
@@ -106,33 +107,43 @@ where
             return Either::Left(self.0.call(request));
         }
         let coding = AcceptEncoding::of(request.headers()).preferred();
+        let budget = self.1.limit(coding).budget;
         // It borrows the service, because a second copy would be cloned for every request.
         let mut compression = Compression::new(&mut self.0)
             .gzip(coding == Coding::Gzip)
             .zstd(coding == Coding::Zstd)
             // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
             .quality(CompressionLevel::Precise(2))
-            .compress_when(SizeAbove::new(COMPRESS_ABOVE + 1).and(WithinBudget(self.1.limit(coding))));
-        Either::Right(compression.call(request).and_then(finish as Finish))
+            .compress_when(SizeAbove::new(COMPRESS_ABOVE + 1).and(WithinBudget(budget.clone())));
+        let responding = future::try_join(compression.call(request), future::ok(budget));
+        Either::Right(responding.and_then(finish as Finish))
     }
 }
 
-type Compressed<F> = AndThen<ResponseFuture<F, Which>, Finishing, Finish>;
-type Finish = fn(http::Response<CompressionBody<Body>>) -> Finishing;
+type Compressed<F> =
+    AndThen<TryJoin<ResponseFuture<F, Which>, Ready<Result<Budget, Infallible>>>, Finishing, Finish>;
+type Budget = Option<CompressionBudget>;
+type Finish = fn((http::Response<CompressionBody<Body>>, Budget)) -> Finishing;
 type Finishing =
     Either<Ready<Result<Response, Infallible>>, BoxFuture<'static, Result<Response, Infallible>>>;
 
-fn finish(response: http::Response<CompressionBody<Body>>) -> Finishing {
+fn finish((response, budget): (http::Response<CompressionBody<Body>>, Budget)) -> Finishing {
     if response.headers().contains_key(header::CONTENT_ENCODING) {
-        Either::Right(Box::pin(collected(response.map(Body::new))))
+        Either::Right(Box::pin(collected(response.map(Body::new), budget)))
     } else {
         Either::Left(future::ok(response.map(CompressionBody::into_inner)))
     }
 }
 
-async fn collected(response: Response) -> Result<Response, Infallible> {
+async fn collected(response: Response, budget: Budget) -> Result<Response, Infallible> {
     let (mut head, body) = response.into_parts();
-    let bytes = match body.collect().await {
+    let mut collecting = pin!(body.collect());
+    // The compressor runs while the body is polled.
+    let collecting = future::poll_fn(|cx| match &budget {
+        Some(budget) => budget.timed(|| collecting.as_mut().poll(cx)),
+        None => collecting.as_mut().poll(cx),
+    });
+    let bytes = match collecting.await {
         Ok(collected) => collected.to_bytes(),
         Err(error) => {
             let message = format!("failed to compress the response: {error}");
@@ -160,28 +171,28 @@ mod tests {
     async fn replies_beyond_the_compression_budget_are_sent_uncompressed() {
         let list = || future::ready(reply::parts(media::JSON, vec![vec![b' '; 1 << 19].into(); 2]));
         for (offers, expected) in [
-            ("identity", 0),
-            ("gzip, zstd", 16),
-            ("zstd;q=0.5", 16),
-            ("gzip", 8),
-            ("x-gzip", 8),
-            ("gzip, zstd;q=0.1", 8),
+            ("identity", None),
+            ("gzip, zstd", Some("zstd")),
+            ("zstd;q=0.5", Some("zstd")),
+            ("gzip", Some("gzip")),
+            ("x-gzip", Some("gzip")),
+            ("gzip, zstd;q=0.1", Some("gzip")),
         ] {
+            let budget = CompressionBudget::default();
             let router: Router = Router::new()
                 .route("/", get(list))
-                .layer(CompressLayer(CompressionBudget::default()));
-            let mut compressed = 0;
-            for _ in 0..20 {
+                .layer(CompressLayer(budget.clone()));
+            for expected in [expected, None] {
                 let request = http::Request::get("/").header(header::ACCEPT_ENCODING, offers);
                 let response = router.clone().oneshot(request.body(Body::empty()).unwrap()).await;
-                compressed += response
-                    .unwrap()
-                    .headers()
-                    .get_all(header::CONTENT_ENCODING)
-                    .iter()
-                    .count();
+                let coding = response.unwrap().headers_mut().remove(header::CONTENT_ENCODING);
+                assert_eq!(
+                    coding.as_ref().map(|it| it.to_str().unwrap()),
+                    expected,
+                    "{offers}"
+                );
+                budget.charge(std::time::Duration::from_secs(1));
             }
-            assert_eq!(compressed, expected, "{offers}");
         }
     }
 

@@ -1,7 +1,8 @@
 //! All of a node's protocols and requests share one budget for compression.
 
+use std::time::Duration;
+
 use millrace_api::grpc::{ReadRequest, read_request::Start};
-use millrace_api::s2s::Compression;
 use prost::Message;
 use reqwest::Method;
 
@@ -71,11 +72,7 @@ async fn no_protocol_compresses_once_the_nodes_budget_is_used_up() {
 
     let lengths = response_lengths(&api, None).await;
     assert!(lengths.iter().all(|it| *it < LEN / 10), "{lengths:?}");
-    assert!(
-        node.frontend
-            .compression_budget
-            .try_take(Compression::Gzip, 1 << 40)
-    );
+    node.frontend.compression_budget.charge(Duration::from_secs(3600));
     let lengths = response_lengths(&api, None).await;
     assert!(lengths.iter().all(|it| *it >= LEN), "{lengths:?}");
     node.stop().await;

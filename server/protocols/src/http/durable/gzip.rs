@@ -4,7 +4,6 @@
 //! Browsers accept a stream without it, so it does not replace the other signs of a cut.
 
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
-use millrace_api::s2s::Compression as Coding;
 use millrace_server_base::compression_budget::CompressionBudget;
 
 /// Shorter responses and pages are not compressed.
@@ -36,8 +35,8 @@ impl Gzip {
             Crc::new()
         });
         checksum.update(page);
-        if page.len() > COMPRESS_ABOVE && self.budget.try_take(Coding::Gzip, page.len()) {
-            deflate(page, is_last, &mut out);
+        if page.len() > COMPRESS_ABOVE && self.budget.has_room() {
+            self.budget.timed(|| deflate(page, is_last, &mut out));
         } else {
             store(page, is_last, &mut out);
         }
@@ -98,16 +97,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pages_beyond_the_budget_are_stored_until_time_has_passed() {
         let (mut gzip, page) = (Gzip::within(&CompressionBudget::default()), vec![b'x'; 1 << 20]);
-        let mut pages = Vec::from_iter((0..10).map(|_| gzip.encode(&page, false)));
-        tokio::time::advance(Duration::from_millis(125)).await;
-        pages.extend([false, true].map(|is_last| gzip.encode(&page, is_last)));
+        let mut pages = vec![gzip.encode(&page, false)];
+        gzip.budget.charge(Duration::from_secs(1));
+        pages.push(gzip.encode(&page, false));
+        tokio::time::advance(Duration::from_secs(3)).await;
+        pages.push(gzip.encode(&page, false));
+        gzip.budget.charge(Duration::from_secs(1));
+        pages.push(gzip.encode(&page, true));
         let stored = (0..).zip(&pages).filter(|(_, it)| it.len() > page.len());
-        assert_eq!(Vec::from_iter(stored.map(|(number, _)| number)), [8, 9, 11]);
+        assert_eq!(Vec::from_iter(stored.map(|(number, _)| number)), [1, 3]);
         let mut decoded = Vec::new();
         GzDecoder::new(&pages.concat()[..])
             .read_to_end(&mut decoded)
             .unwrap();
-        assert!(decoded == page.repeat(12));
+        assert!(decoded == page.repeat(4));
     }
 
     #[tokio::test]
