@@ -1,5 +1,7 @@
 //! Queues. Every request needs `read` on the queue and on its whole prefix.
 
+use std::time::Duration;
+
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
@@ -66,10 +68,11 @@ impl Access {
         options: ClaimOptions,
     ) -> Result<Option<Job>, ServiceError> {
         let (queue, whole) = self.enter_queue(Operation::Append, basin, name).await?;
-        let _session = self
-            .frontend
-            .limits
-            .session(self.ctx.caller.lineage(), basin, &whole)?;
+        let limits = &self.frontend.limits;
+        let _session = match options.wait {
+            Some(Duration::ZERO) => None,
+            _ => Some(limits.session(self.ctx.caller.lineage(), basin, &whole)?),
+        };
         self.ctx.exchange.may_wait();
         tokio::select! {
             biased;

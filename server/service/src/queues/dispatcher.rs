@@ -1,6 +1,6 @@
 //! The task that proposes a node's changes to queues: those of requests, waiting claims and wake-ups.
 //!
-//! It has one entry in flight and starts at most one per interval, so queues cannot crowd out other changes of the
+//! It has one entry in flight, and pauses when its rounds exceed a budget, so queues cannot crowd out other changes of the
 //! metadata. Without queues it sleeps.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,9 @@ use millrace_metadata::query::View;
 use millrace_raft::store::changed::{ChangeFeed, Changed};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::runner::TaskHealth;
+use millrace_server_base::time_budget::TimeBudget;
 use millrace_server_channel::acked_tails::QueueKey;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -26,9 +28,14 @@ use crate::metadata::change_error;
 use crate::operations::Frontend;
 use crate::queue_inbox::{Answer, Grant, Request};
 
-const ENTRY_INTERVAL: Duration = Duration::from_millis(10);
-/// After a round that had nothing to propose.
-const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// What a round, each of its steps, its entry and each item of that take of the budget. Large entries cost less per item, so a
+/// pause under load saves work.
+const ROUND_COST: Duration = Duration::from_micros(20);
+const STEP_COST: Duration = Duration::from_micros(1);
+const ENTRY_COST: Duration = Duration::from_micros(100);
+const ITEM_COST: Duration = Duration::from_micros(30);
+/// Several times the resolution of timers.
+const BURST: Duration = Duration::from_millis(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Waiting claims look for due leases and delays this often.
 const TICK: Duration = Duration::from_millis(500);
@@ -59,6 +66,7 @@ pub struct Dispatcher {
     /// No entry has been applied since the last doubt. Its lease may have expired unseen, so claims wait for such an entry:
     /// they would end that lease and count an attempt.
     needs_entry: bool,
+    budget: TimeBudget,
     rounds: u64,
     tick_at: Instant,
     sweep_at: Instant,
@@ -74,6 +82,7 @@ impl Dispatcher {
             feed: None,
             doubts: Doubts::new(),
             needs_entry: false,
+            budget: TimeBudget::default(),
             rounds: 0,
             tick_at: Instant::now(),
             sweep_at: Instant::now(),
@@ -115,10 +124,10 @@ impl Dispatcher {
             self.collect(began);
             let now_ms = frontend.clock.time_for_expiry();
             let filled = frontend.meta.state().at_once(|view| self.fill(view, now_ms));
-            let pause = match filled {
+            let cost = match filled {
                 Ok(batch) if batch.is_empty() && !self.needs_entry => {
                     self.health.idle();
-                    CHECK_INTERVAL
+                    Duration::ZERO
                 }
                 Ok(batch) => self.propose(batch, now_ms, began).await,
                 Err(error) => {
@@ -128,7 +137,12 @@ impl Dispatcher {
                 }
             };
             drop(round);
-            sleep_until(began + pause).await;
+            self.budget.charge(ROUND_COST + cost, began);
+            let now = Instant::now();
+            match self.budget.ready_at(BURST, now) {
+                at if at > now => sleep_until(at).await,
+                _ => yield_now().await,
+            }
         }
     }
 
@@ -231,10 +245,11 @@ impl Dispatcher {
             }
             self.rotation.push(key);
         }
+        self.budget.charge(STEP_COST * steps as u32, Instant::now());
         Ok(batch)
     }
 
-    /// Answers the requests, and returns the time from this round's start to the next.
+    /// Answers the requests, and returns the entry's cost.
     async fn propose(&mut self, mut batch: Batch, now_ms: u64, began: Instant) -> Duration {
         if self.needs_entry {
             for (key, claim) in batch.extract_if(.., |(_, it)| matches!(it.change, QueueChange::Claim { .. }))
@@ -253,6 +268,7 @@ impl Dispatcher {
             items: items.collect(),
             now_ms,
         };
+        let cost = ENTRY_COST + ITEM_COST * batch.len() as u32;
         let error = match self.frontend.meta.propose(command).await {
             Ok(outcomes) => {
                 for ((key, request), outcome) in batch.into_iter().zip(outcomes) {
@@ -262,7 +278,7 @@ impl Dispatcher {
                     self.release_doubtful();
                 }
                 self.health.idle();
-                return ENTRY_INTERVAL;
+                return cost;
             }
             Err(error) => error,
         };

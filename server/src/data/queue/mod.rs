@@ -1,5 +1,6 @@
 //! The commands for queues, and how `millrace show` describes one.
 
+mod backlog;
 mod program;
 pub mod seek;
 pub mod work;

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::{join_all, pending};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
-use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
+use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_STOP_GRACE, LEASE_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
 use millrace_client::worker::{self, HeldLease, LeaseRequest, STREAM_ERRORS};
 use millrace_http_client::{Error, Resend};
@@ -26,6 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::backlog::Backlog;
 use super::program::{self, JobError, Programs, log};
 use crate::data::args::StreamPath;
 use crate::data::config::seconds;
@@ -110,6 +111,7 @@ struct Worker {
     args: WorkArgs,
     queue: Stream,
     claims: Semaphore,
+    backlog: Backlog,
     stop: CancellationToken,
 }
 
@@ -135,6 +137,7 @@ pub async fn run(args: WorkArgs) -> Result<()> {
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     note(&format!("waiting for jobs of {}", args.queue));
     let worker = Worker {
+        backlog: Backlog::new(usize::from(args.jobs).saturating_sub(CLAIMS_MAX)),
         args,
         queue,
         claims: Semaphore::new(CLAIMS_MAX),
@@ -190,6 +193,7 @@ async fn output_closed() {
 impl Worker {
     async fn work(&self, programs: &Programs) -> Result<()> {
         while let Some((job, batch)) = self.next_job().await? {
+            self.backlog.found_job(Instant::now());
             if job.skipped > 0 {
                 let records = count_of_records(job.skipped);
                 warn(
@@ -204,7 +208,16 @@ impl Worker {
 
     /// `None` once the worker stops.
     async fn next_job(&self) -> Result<Option<(Claimed, ReadBatch)>> {
-        let _turn = self.claims.acquire().await;
+        let _turn = loop {
+            tokio::select! {
+                biased;
+                turn = self.claims.acquire() => break turn,
+                () = self.backlog.extra_claim() => match self.claim_at_once().await {
+                    Some(job) => return Ok(Some(job)),
+                    None => self.backlog.found_none(Instant::now()),
+                },
+            }
+        };
         log::wait_for_room(|| self.stop.is_cancelled()).await;
         worker::next_job(self).await.map_err(|error| {
             if error.has_code(ErrorCode::BadPath) {
@@ -216,6 +229,34 @@ impl Worker {
                 error.into()
             }
         })
+    }
+
+    /// It reports no error: the claims that wait meet the same one.
+    async fn claim_at_once(&self) -> Option<(Claimed, ReadBatch)> {
+        log::wait_for_room(|| self.stop.is_cancelled()).await;
+        if self.stop.is_cancelled() {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            claimed = self.claim_within(Some(0)) => claimed.ok()?,
+            () = worker::stopped_for(self, CLAIM_STOP_GRACE) => None,
+        }
+    }
+
+    async fn claim_within(&self, wait: Option<u32>) -> Result<Option<(Claimed, ReadBatch)>, Error> {
+        let request = ClaimRequest {
+            wait,
+            lease_secs: Some(self.args.lease),
+            count: Some(self.args.count),
+        };
+        match self.queue.api.claim(request).await {
+            Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
+                note(&format!("millrace: warning: {}", Failure::from(error)));
+                Ok(None)
+            }
+            claimed => claimed,
+        }
     }
 
     /// Fails only if the program cannot be started for any job.
@@ -294,18 +335,7 @@ impl worker::Worker for Worker {
     }
 
     async fn claim(&self) -> Result<Option<Self::Job>, Error> {
-        let request = ClaimRequest {
-            wait: None,
-            lease_secs: Some(self.args.lease),
-            count: Some(self.args.count),
-        };
-        match self.queue.api.claim(request).await {
-            Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
-                note(&format!("millrace: warning: {}", Failure::from(error)));
-                Ok(None)
-            }
-            claimed => claimed,
-        }
+        self.claim_within(None).await
     }
 
     async fn send(&self, &lease: &Lease, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {
@@ -411,6 +441,7 @@ mod tests {
         let args = WorkArgs::from_arg_matches(&matches).unwrap();
         let worker = Worker {
             queue: args.connection.stream(&args.queue).await.unwrap(),
+            backlog: Backlog::new(0),
             args,
             claims: Semaphore::new(CLAIMS_MAX),
             stop: CancellationToken::new(),

@@ -139,7 +139,13 @@ async fn a_record_that_its_owner_acknowledged_before_it_knew_the_queue_waits_for
 #[tokio::test(start_paused = true)]
 async fn a_claim_that_does_not_wait_finds_all_work() {
     let hourly = |it: &mut Settings| it.flush_interval = Some(Duration::from_secs(3600));
-    let node = Running::in_memory(env(), hourly).await;
+    let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::new(1));
+    let env = with_store(Arc::new(MemoryStore::new()), &faults);
+    let node = Running::start_in(dir.path(), env, |it| {
+        hourly(it);
+        metadata_in_store(it);
+    })
+    .await;
     create(&node, "q").await.unwrap();
     node.create(&stream("s")).await.unwrap();
     for next in 1..4 {
@@ -155,6 +161,8 @@ async fn a_claim_that_does_not_wait_finds_all_work() {
         node.trim(&name, 0).await;
     }
     node.append(&stream("s"), &[b"a"]).await.unwrap();
+    let (least, most) = (Duration::from_millis(10), Duration::from_millis(10));
+    faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
     let mut streams = Vec::new();
     while let Some(job) = try_claim(&node, 0, 60).await {
         streams.push(job.stream.clone());
@@ -313,5 +321,23 @@ async fn a_stop_waits_until_it_has_given_back_an_undelivered_lease() {
     node.stop().await;
     let node = Running::start_in(dir.path(), with_faults(&faults), uncached).await;
     assert_eq!(claim(&node).await.attempt, 1);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_worker_waits_for_no_timer() {
+    let (node, name) = (Running::in_memory(env(), |_| {}).await, stream("s"));
+    node.create(&name).await.unwrap();
+    create(&node, "q").await.unwrap();
+    let began = tokio::time::Instant::now();
+    for _ in 0..20 {
+        node.append(&name, &[b"a"]).await.unwrap();
+        ack(&node, claim(&node).await).await;
+    }
+    assert!(
+        began.elapsed() < Duration::from_millis(100),
+        "{:?}",
+        began.elapsed()
+    );
     node.stop().await;
 }
