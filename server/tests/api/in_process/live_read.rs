@@ -325,3 +325,20 @@ async fn a_new_follower_of_a_fully_trimmed_stream_gets_no_trimmed_records() {
     node.append(&name, &[b"new"]).await.unwrap();
     assert_eq!(response.next().await.unwrap(), "1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_live_session_activates_a_dormant_stream_only_at_its_tail() {
+    let (node, name) = (Running::in_memory(env(), |_| {}).await, stream("s"));
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"stored"]).await.unwrap();
+    while node.record(&name).open.is_some() {
+        sleep(Duration::from_secs(10)).await;
+    }
+    let mut session = node.session(&name, Some(PATIENCE)).await.unwrap();
+    assert!(matches!(next(&mut session).await, Some(ReadEvent::Batch(_))));
+    assert!(node.record(&name).open.is_none());
+    node.append(&name, &[b"new"]).await.unwrap();
+    assert!(matches!(next(&mut session).await, Some(ReadEvent::Batch(it)) if it.end_seq() == 2));
+    drop(session);
+    node.stop().await;
+}

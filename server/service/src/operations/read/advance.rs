@@ -238,7 +238,7 @@ impl ReadSession {
     /// Waits for the next thing that happens to a session with nothing buffered.
     async fn step(&mut self) -> Step {
         if let Source::Unknown = self.source {
-            if let Some(dormant) = self.idle() {
+            if let Some(dormant) = self.idle(self.seek) {
                 return Step::Reply(Ok(dormant.answer(self.seek)));
             }
             // A new owner says first whether there is anything.

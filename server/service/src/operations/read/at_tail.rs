@@ -45,6 +45,7 @@ impl ReadSession {
             return Poll::Ready(false);
         };
         if let Source::Unknown = self.source {
+            self.resolved.dormant = None;
             let (channel, stream) = (&self.resolved.channel, self.resolved.stream);
             self.source = Source::Asked(self.frontend.followed.wait(channel, stream, seq_num));
         }

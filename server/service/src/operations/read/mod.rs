@@ -311,7 +311,7 @@ impl ReadSession {
     }
 
     async fn tail(&mut self) -> Result<StreamPosition, Refusal> {
-        match self.idle() {
+        match self.resolved.dormant {
             Some(dormant) => Ok(dormant.tail),
             None => self.resolved.channel.check_tail(self.resolved.stream).await,
         }
@@ -319,7 +319,7 @@ impl ReadSession {
 
     /// The state of the stream; keeps the channel's answer if it is one to go on with.
     async fn look(&mut self, seek: Seek) -> Result<ReadView, Refusal> {
-        if let Some(dormant) = self.idle() {
+        if let Some(dormant) = self.idle(seek) {
             return Ok(dormant.view());
         }
         let reply = self.ask(seek, false).await.await?;
@@ -328,11 +328,11 @@ impl ReadSession {
         Ok(view)
     }
 
-    /// Set when the stream stands in metadata and segments alone, and there is nobody to wait for.
-    fn idle(&self) -> Option<Dormant> {
+    /// Set if the metadata can answer for the stream. Only a reader that has to wait activates it.
+    fn idle(&self, seek: Seek) -> Option<Dormant> {
         self.resolved
             .dormant
-            .filter(|it| !self.phase.follows() || it.closed_at.is_some())
+            .filter(|it| !self.phase.follows() || it.closed_at.is_some() || !it.view().is_at_tail(seek))
     }
 
     async fn ask(&mut self, seek: Seek, wait: bool) -> Asked {
