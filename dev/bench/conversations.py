@@ -65,7 +65,7 @@ LOCAL_LOG = MillraceOnBucket("millrace-local-log", "--express=file://DIR/1,file:
 S2_LITE = S2LiteOnBucket()
 SERVERS: list[OnBucket] = [
     MillraceOnBucket("millrace"),
-    MillraceOnBucket("millrace-linger", "--linger=250ms", "--strict-linger=true"),
+    MillraceOnBucket("millrace-linger", "--linger=250ms"),
     LOCAL_LOG,
     S2_LITE,
 ]
@@ -96,6 +96,8 @@ def stored(server: OnBucket, bucket: Bucket, options: Namespace) -> Row:
 
 def answer(server: OnBucket, writers: int, bucket: Bucket, options: Namespace) -> Row:
     with running(server, options.dir) as node:
+        # Uses up the writes that a quiet channel has saved.
+        append_tokens(node, writers, FLUSH_SECONDS + 1, "warm-up-")
         before = bucket.requests()
         measured = append_tokens(node, writers, options.seconds)
         requests, records = bucket.requests() - before, measured["verified"]["records_written"]

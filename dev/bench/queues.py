@@ -1,117 +1,108 @@
-"""A queue's acknowledgements per second, their cost in the metadata, and the delay from an append to its handler."""
+"""Work queues beside Redis and NATS: jobs per second, and the delay from an append to its handler."""
 
 import asyncio
-import json
 import random
 import time
 from argparse import ArgumentParser, Namespace
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from statistics import median
 
-import nodes
-import wrk
-from http_client import Client
-from options import Benchmark, add_number
-from posts import S2_HEADERS
-from report import Row, Table
-from servers import Instance, running
+from options import Benchmark, add_number, add_servers, at_least
+from queue_servers import RECORD, Link, Millrace, Nats, QueueServer, Redis
+from report import Row, Table, in_turns
+from servers import running
+from synced import HELD_UP_MS, syncs_held_up
 
-QUEUE = "/v1/streams/jobs"
-RECORDS = 3
+SERVERS: list[QueueServer] = [Millrace(), Redis(), Nats()]
+RECORDS, STREAMS_MAX = 3, 10_000
 SAMPLES = 300
 
 
-async def drain(port: int) -> int:
-    """Takes one record per turn until none is ready, and returns the turns. A library's HTTP would be the limit."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    headers = "".join(f"{name}: {value}\r\n" for name, value in S2_HEADERS.items())
+async def drain(server: QueueServer, port: int, workers: int, records: int) -> float:
+    """Returns the seconds until the last acknowledgement. Fails unless every record came once and intact."""
+    names: list[object] = []
 
-    async def post(action: str, body: dict[str, Any]) -> Any:
-        text = json.dumps(body)
-        head = f"POST {QUEUE}/{action} HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {len(text)}\r\n\r\n"
-        writer.write((head + text).encode())
-        response = await reader.readuntil(b"\r\n\r\n")
-        if response.startswith(b"HTTP/1.1 204"):
-            return None
-        if not response.startswith(b"HTTP/1.1 200"):
-            raise RuntimeError(f"failed to {action}: {response!r}")
-        return json.loads(await reader.readexactly(int(response.partition(b"content-length:")[2].split()[0])))
+    async def work(link: Link) -> float:
+        ended = 0.0
+        while job := await link.claim():
+            names.append(job.name if job.body == RECORD else None)
+            await job.ack()
+            ended = time.perf_counter()
+        link.writer.close()
+        return ended
 
-    turns = 0
-    while job := await post("claim", {"wait": 1, "count": 1}):
-        await post("ack", {"lease": job["lease"], "next": job["next"]})
-        turns += 1
-    writer.close()
-    return turns
+    links = [await server.connect(port) for _ in range(workers)]
+    began = time.perf_counter()
+    seconds = max(await asyncio.gather(*map(work, links))) - began
+    server.compare_counts(len(set(names) - {None}), records)
+    server.compare_counts(len(names), records)
+    return seconds
 
 
-async def drain_with(workers: int, port: int) -> int:
-    return sum(await asyncio.gather(*(drain(port) for _ in range(workers))))
-
-
-def apply_seconds(node: Instance) -> float:
-    return nodes.metric(node, "raft_apply_seconds_total") + nodes.metric(node, "raft_apply_write_seconds_total")
-
-
-def measure_rate(node: Instance, request: wrk.Request, options: Namespace) -> Row:
-    appends = RECORDS * options.streams
-    wrk.send(node.port, request, connections=64, streams=options.streams, count=appends)
-    cpu, applying, began = node.cpu_seconds(), apply_seconds(node), time.perf_counter()
-    turns = asyncio.run(drain_with(options.workers, node.port))
-    # The last claims have waited for a second.
-    seconds = time.perf_counter() - began - 1
-    if turns != appends:
-        raise RuntimeError(f"{turns} of {appends} records were delivered")
-    return {
-        "acks/s": turns / seconds,
-        "CPU µs per turn": 1e6 * (node.cpu_seconds() - cpu) / turns,
-        "apply µs per turn": 1e6 * (apply_seconds(node) - applying) / turns,
-    }
-
-
-def measure_delays(port: int) -> Row:
-    """Ten streams in turn, so that most appends come before the last one is flushed."""
-    writer, worker, delays = Client(port, S2_HEADERS), Client(port, S2_HEADERS), []
-
-    def append(name: str) -> float:
-        time.sleep(random.uniform(0, 0.02))
+async def time_jobs(server: QueueServer, port: int, count: int) -> tuple[list[float], list[float]]:
+    """The milliseconds from each append to its job, and those of each acknowledgement."""
+    writer, worker = await server.connect(port), await server.connect(port)
+    delays, acks = [], []
+    for number in range(count):
+        claim = asyncio.create_task(worker.claim())
+        await asyncio.sleep(random.uniform(0.002, 0.02))
         sent = time.perf_counter()
-        writer.ok("POST", f"/v1/streams/{name}/records", {"records": [{"body": "x"}]})
-        return sent
+        append = asyncio.create_task(writer.append(number % 10))
+        if not (job := await claim):
+            raise RuntimeError(f"{server.name} delivered no job within a second")
+        delays.append(1000 * (time.perf_counter() - sent))
+        await append
+        sent = time.perf_counter()
+        await job.ack()
+        acks.append(1000 * (time.perf_counter() - sent))
+    writer.writer.close()
+    worker.writer.close()
+    return sorted(delays), acks
 
-    with ThreadPoolExecutor(1) as pool:
-        for number in range(SAMPLES):
-            sent = pool.submit(append, f"s-quiet-{number % 10}")
-            job = worker.ok("POST", f"{QUEUE}/claim", {}).body
-            delays.append(1000 * (time.perf_counter() - sent.result()))
-            worker.ok("POST", f"{QUEUE}/ack", {"lease": job["lease"], "next": job["next"]})
-    delays.sort()
-    append("s-abandoned")
-    takeovers = []
-    for _ in range(11):
-        began = time.perf_counter()
-        worker.ok("POST", f"{QUEUE}/claim", {"lease_secs": 1})
-        takeovers.append(1000 * (time.perf_counter() - began - 1))
-    return {
-        "to handler p50 ms": delays[SAMPLES // 2],
-        "to handler p99 ms": delays[SAMPLES * 99 // 100],
-        "takeover beyond the lease, max ms": max(takeovers),
-    }
+
+def about(server: QueueServer, options: Namespace) -> Row:
+    with running(server, options.dir) as node:
+        server.create_queue(node.port)
+        with syncs_held_up(node.pids()) as is_held:
+            is_late = median(asyncio.run(time_jobs(server, node.port, 9))[1]) > HELD_UP_MS / 2
+    synced = "unknown" if not is_held else "yes" if is_late else "no"
+    return {"server": server.name, "version": server.version(), "syncs a worker's acknowledgement": synced}
+
+
+def measure_delay(server: QueueServer, options: Namespace) -> Row:
+    with running(server, options.dir) as node:
+        server.create_queue(node.port)
+        delays, _ = asyncio.run(time_jobs(server, node.port, SAMPLES))
+    return {"to handler p50 ms": delays[SAMPLES // 2], "to handler p99 ms": delays[SAMPLES * 99 // 100]}
+
+
+def measure_rate(server: QueueServer, workers: int, options: Namespace) -> Row:
+    streams = min(options.streams * workers, STREAMS_MAX)
+    with running(server, options.dir) as node:
+        server.create_queue(node.port)
+        server.fill(node.port, streams, RECORDS * streams)
+        cpu = node.cpu_seconds()
+        seconds = asyncio.run(drain(server, node.port, workers, RECORDS * streams))
+        cpu = node.cpu_seconds() - cpu
+    return {"jobs/s": RECORDS * streams / seconds, "CPU µs/job": 1e6 * cpu / (RECORDS * streams)}
 
 
 def add_options(parser: ArgumentParser) -> None:
-    add_number(parser, "--streams", 10_000, f"streams with {RECORDS} records each")
-    add_number(parser, "--workers", 128, "workers, each with a connection")
+    add_servers(parser, SERVERS)
+    add_number(parser, "--streams", 500, f"per worker and {STREAMS_MAX:,} at most, with {RECORDS} records each")
+    text = "each has a connection (default: 1 8 128)"
+    parser.add_argument("--workers", nargs="+", type=at_least(1), default=[1, 8, 128], metavar="N", help=text)
 
 
 def run(options: Namespace) -> list[Table]:
-    table = Table()
-    for _ in range(options.rounds):
-        with running(nodes.Node(), options.dir) as node:
-            request = nodes.prepare_basin(node)
-            Client(node.port, S2_HEADERS).ok("POST", "/v1/streams", {"stream": "jobs", "queue": {"prefix": "s"}})
-            table.add({"server": node.name, **measure_rate(node, request, options), **measure_delays(node.port)})
-    return [table]
+    servers = [server for server in SERVERS if server.name in options.servers]
+    servers += [Millrace(release=options.earlier)] if options.earlier else []
+    synced, rates = Table(about(server, options) for server in servers), Table()
+    for workers in options.workers:
+        for server in in_turns(servers, options.rounds):
+            load = f"{workers} worker{'s' * (workers > 1)}"
+            rates.add({"load": load, "server": server.name, **measure_rate(server, workers, options)})
+    delays = Table({"server": it.name, **measure_delay(it, options)} for it in in_turns(servers, options.rounds))
+    return [synced, delays, rates]
 
 
-BENCHMARK = Benchmark("queues", "a queue's acknowledgements per second, and its delay to a handler", add_options, run)
+BENCHMARK = Benchmark("queues", "work queues, beside Redis and NATS", add_options, run, rounds=5)

@@ -1,7 +1,8 @@
 """Finds out whether a server syncs before it acknowledges: its syncs are held up, and lone appends must take longer."""
 
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from itertools import combinations
 from pathlib import Path
 
@@ -30,13 +31,18 @@ def waits_for_sync(server: Server, parent: Path) -> bool | None:
 
 def delayed_ms(instance: Instance, pids: Sequence[int]) -> float | None:
     """The median latency while the syncs of these processes are held up."""
+    with syncs_held_up(pids) as is_held:
+        return instance.server.drive(instance.port, ALONE).ack_p50_ms if is_held else None
+
+
+@contextmanager
+def syncs_held_up(pids: Sequence[int]) -> Iterator[bool]:
+    """False where strace may not attach."""
     held_up = ["-e", f"trace={CALLS}", "-e", f"inject={CALLS}:delay_enter={1000 * HELD_UP_MS}"]
     command = [find("STRACE", "strace", "wrk"), "-f", "-o", "/dev/null", *held_up, *(f"-p{pid}" for pid in pids)]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as tracer:
         assert tracer.stderr is not None
         try:
-            if not all("attached" in tracer.stderr.readline() for _ in pids):
-                return None
-            return instance.server.drive(instance.port, ALONE).ack_p50_ms
+            yield all("attached" in tracer.stderr.readline() for _ in pids)
         finally:
             tracer.terminate()
