@@ -113,6 +113,8 @@ bugs! {
     NameKeptAfterPurge => "name-kept-after-purge",
     /// A session does not answer "not applied" for an input that it has sent again and that is still unanswered.
     ResentAsRefused => "resent-as-refused",
+    /// Each input of a joined batch is acknowledged with the positions of its own records.
+    JoinedAckFromStart => "joined-ack-from-start",
     /// A session holds no room for an append while it waits for its own lock.
     RoomBeforeLock => "room-before-lock",
     /// Appends that a node forwards do not take the room of those for its own channels.

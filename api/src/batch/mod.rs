@@ -9,6 +9,7 @@
 //! Not checked here: everything that depends on the stream, such as conditions, timestamps and fencing token.
 
 mod encrypt;
+mod join;
 mod parser;
 
 use bytes::{BufMut, Bytes};
@@ -92,6 +93,8 @@ pub struct AppendBatch {
     /// The index of the last record that is encrypted with AES-256-GCM.
     last_with_gcm: Option<u32>,
     by_importer: bool,
+    /// Further appends that were [joined](Self::join) to the first.
+    joined: u16,
     key_check: Option<u64>,
     /// The last record is a `close` command, which is not among `commands`.
     closes: bool,

@@ -255,6 +255,7 @@ impl Parser {
             fencing_token,
             last_with_gcm: self.last_with_gcm.map(narrow),
             by_importer: false,
+            joined: 0,
             key_check: None,
             closes: self.closes,
             durable: conditions.map(|conditions| {

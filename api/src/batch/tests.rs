@@ -309,3 +309,24 @@ proptest! {
         check_against_generated(bytes)?;
     }
 }
+
+proptest! {
+    #[test]
+    fn joined_batches_are_like_one_with_all_their_records(inputs in vec(valid_input(), 1..5)) {
+        let mut parts = Vec::from_iter(inputs.into_iter().map(|it| input(it.records)));
+        parts.iter_mut().flat_map(|it| &mut it.records).for_each(|it| it.timestamp = None);
+        parts.retain(|it| decode(it).unwrap().is_joinable());
+        let batches = Vec::from_iter(parts.iter().map(|it| decode(it).unwrap()));
+        if let Some((first, later)) = batches.split_first() {
+            let mut joined = first.clone();
+            joined.join(later.iter());
+            let whole = decode(&input(parts.into_iter().flat_map(|it| it.records).collect())).unwrap();
+            let contents = |batch: &AppendBatch| {
+                let records = Vec::from_iter((0..batch.len()).map(|index| batch.record(index)));
+                (records, batch.input().clone(), batch.metered_bytes(), batch.encoded_len_max())
+            };
+            prop_assert_eq!(contents(&joined), contents(&whole));
+            prop_assert_eq!(usize::from(joined.appends()), batches.len());
+        }
+    }
+}

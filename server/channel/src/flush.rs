@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | Ordinary | Everything that is durable when it begins: the flush snapshot | Moves |
 //! | Heavy | The streams that have most of `flush-bytes`; the many light ones cost no metadata entry | Stays |
-//! | Own | The streams that a move names | Stays |
+//! | Own | The streams that move, or whose import is to end | Stays |
 //!
 //! - One flush of any kind is under way at a time, because its number names its objects.
 //! - Frames behind `buffered_from` are kept in memory until a flush takes them. Those before it are read back. So a
@@ -46,6 +46,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// On a full disk, so much is flushed without waiting for `flush-interval`.
 const EARLY_FLUSH_BYTES_MIN: u64 = 1 << 20;
+
+/// A flush before `flush-bytes` has this much for each of its streams, which bounds the metadata per byte.
+const EARLY_BYTES_PER_STREAM: u64 = 64 << 10;
 
 /// The size at which an own flush closes an object. Small objects, written side by side, are stored soonest.
 pub const OWN_OBJECT_BYTES: u64 = 2 << 20;
@@ -330,11 +333,16 @@ impl Unflushed {
             return None;
         }
         let since = *self.since.get_or_insert(now);
-        if self.at_once || self.bytes >= self.limits.bytes {
+        if self.at_once || self.bytes >= self.due_bytes() {
             Some(since)
         } else {
             Some(since + self.limits.interval)
         }
+    }
+
+    fn due_bytes(&self) -> u64 {
+        let early = self.streams.len() as u64 * EARLY_BYTES_PER_STREAM;
+        early.max(self.limits.few_streams_bytes).min(self.limits.bytes)
     }
 
     /// The kind of the flush under way.
@@ -372,7 +380,7 @@ impl Unflushed {
         let is_old = self
             .since
             .is_some_and(|since| now >= since + self.limits.interval);
-        if self.at_once || is_old || self.bytes < self.limits.bytes || self.buffered_from != self.checkpoint {
+        if self.at_once || is_old || self.bytes < self.due_bytes() || self.buffered_from != self.checkpoint {
             return Vec::new();
         }
         let (mut heavy, mut light, mut light_bytes) = (Vec::new(), 0, 0);
@@ -386,7 +394,7 @@ impl Unflushed {
         }
         // Buffered chunks are of the current epoch.
         let chunks = log.end().slot.0.saturating_sub(self.checkpoint.slot.0);
-        let is_bounded = light_bytes <= self.limits.bytes / 2
+        let is_bounded = light_bytes <= self.due_bytes() / 2
             && self.logged < self.logged_max()
             && chunks <= TAKEN_OVER_CHUNKS_MAX as u64;
         if light >= heavy.len() && (is_bounded || planted(Bug::WaitingUncounted)) {

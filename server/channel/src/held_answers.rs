@@ -139,7 +139,11 @@ mod tests {
         lease.grant(lease.ask(), TTL);
         clocks.advance(400);
         let (to, mut condition) = oneshot::channel();
-        held.send(&lease, &ChannelStats::default(), Answer::FailedCondition(to, Refusal::WrongKey));
+        held.send(
+            &lease,
+            &ChannelStats::default(),
+            Answer::FailedCondition(to, Refusal::WrongKey),
+        );
         tokio::join!(biased; held.decided(&lease), async { clocks.advance(2600) });
         held.release(&lease, &ChannelStats::default());
         assert_eq!(condition.try_recv(), Ok(Err(Refusal::NoLease)));

@@ -36,8 +36,8 @@ pub enum Request {
         reply: oneshot::Sender<Result<StreamPosition, Refusal>>,
     },
     /// The metadata of a stream changed: look again. Answers when the change is in force. For a deletion this means
-    /// that nothing of the stream is numbered or answered any more. An importing stream is also deactivated, or flushed
-    /// so that the next such request can do that.
+    /// that nothing of the stream is numbered or answered any more. An importing stream is also flushed and
+    /// deactivated, which the answer does not wait for.
     Refresh {
         stream: StreamId,
         /// The channel has to act upon metadata that are at least as new as this log index.

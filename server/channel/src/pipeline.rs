@@ -8,13 +8,15 @@
 //!
 //! Slots are given to chunks in order, and chunks leave in order. A chunk goes to the writer when nothing is on its
 //! way, after `linger`, or at `chunk-bytes`, if one of `inflight-chunks` places is free. So an idle channel pays one
-//! request for each append, and a busy one few. With `strict-linger`, an idle one also keeps `linger` between chunks.
+//! request for each append, and a busy one few. On a bucket, those that are neither full nor urgent also wait for a
+//! budget of writes.
 
 use std::collections::VecDeque;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, StreamId, StreamletId};
 use millrace_api::position::StreamPosition;
+use millrace_server_base::time_budget::TimeBudget;
 use millrace_server_base::traces::Span;
 use millrace_wal::{AckPrefix, ChunkBuilder, Frame};
 use tokio::sync::oneshot;
@@ -37,7 +39,7 @@ pub struct Pipeline {
     pub(super) next_slot: ChunkSeq,
     /// Which slots are durable without gap.
     prefix: AckPrefix,
-    last_written_at: Option<Instant>,
+    budget: TimeBudget,
     /// Slots of chunks with traced appends. Mostly there is none.
     pub(super) traced: Vec<ChunkSeq>,
 }
@@ -128,7 +130,7 @@ impl Pipeline {
             in_flight: VecDeque::new(),
             next_slot: first_slot,
             prefix: AckPrefix::new(first_slot),
-            last_written_at: None,
+            budget: TimeBudget::default(),
             traced: Vec::new(),
         }
     }
@@ -194,18 +196,20 @@ impl Pipeline {
     /// When the next chunk is to be written, if there is a free place: see [`next_chunk`](Self::next_chunk). `None` if there is
     /// nothing to write.
     pub fn write_deadline(&self, limits: &ChannelLimits) -> Option<Instant> {
-        match self.closed.front() {
-            Some(full) => full.opened_at,
-            None if self.open.is_urgent => self.open.opened_at,
-            None if self.in_flight.is_empty() => {
-                let (opened_at, last) = (
-                    self.open.opened_at?,
-                    self.last_written_at.filter(|_| limits.strict_linger),
-                );
-                Some(last.map_or(opened_at, |last| opened_at.max(last + limits.linger)))
-            }
-            None => self.open.opened_at.map(|at| at + limits.linger),
+        if let Some(full) = self.closed.front() {
+            return full.opened_at;
         }
+        let mut due = self.open.opened_at?;
+        if self.open.is_urgent {
+            return Some(due);
+        }
+        if !self.in_flight.is_empty() {
+            due += limits.linger;
+        }
+        Some(match limits.write_budget {
+            Some(budget) => self.budget.ready_at(budget.burst, due),
+            None => due,
+        })
     }
 
     /// The next chunk to write, if its time has come. The caller has a free place and gives the chunk to the writer at
@@ -216,6 +220,9 @@ impl Pipeline {
             None => {
                 if now < self.write_deadline(limits)? {
                     return None;
+                }
+                if let Some(budget) = limits.write_budget.filter(|_| !self.open.is_urgent) {
+                    self.budget.charge(budget.interval, now);
                 }
                 self.open.close()
             }
@@ -228,7 +235,6 @@ impl Pipeline {
             held: chunk.held,
         });
         self.next_slot.0 += 1;
-        self.last_written_at = Some(now);
         Some(builder)
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use millrace_api::batch::AppendBatch;
 use millrace_api::id::ChannelId;
 use millrace_server_base::metrics::{Counter, Registry};
 use parking_lot::Mutex;
@@ -38,10 +39,10 @@ pub struct ChannelStats {
 }
 
 impl ChannelStats {
-    pub fn append_received(&self, records: usize, metered_bytes: usize) {
-        self.appends.inc();
-        self.records.inc_by(records as u64);
-        self.metered_bytes.inc_by(metered_bytes as u64);
+    pub fn append_received(&self, batch: &AppendBatch) {
+        self.appends.inc_by(batch.appends().into());
+        self.records.inc_by(batch.len() as u64);
+        self.metered_bytes.inc_by(batch.metered_bytes() as u64);
     }
 
     pub fn chunk_submitted(&self, bytes: u64) {
@@ -109,7 +110,7 @@ impl AllStats {
         let help =
             "Committed flushes that took only a channel's busiest streams and left its chunks in place";
         metrics.counter("heavy_flushes", help, |all| all.sum(|s| &s.heavy_flushes));
-        let help = "Committed flushes that took only streams about to move to another channel";
+        let help = "Committed flushes that took only streams about to move to another channel, or to end an import or fork";
         metrics.counter("own_flushes", help, |all| all.sum(|s| &s.own_flushes));
         let help = "WAL chunks flushed to segments";
         metrics.counter("flushed_chunks", help, |all| all.sum(|s| &s.chunks_flushed));

@@ -40,6 +40,7 @@ use super::deleted::Deleted;
 use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
 use super::grouping::Grouping;
+use super::importing::Imports;
 use super::message::{Append, Refusal, Request};
 use super::resting::Resting;
 use super::speculation::departures::{Departures, Progress, Ticket};
@@ -132,6 +133,7 @@ pub struct Waiting {
     answers: HeldAnswers,
     pub(super) resting: Resting,
     pub(super) deleted: Deleted,
+    pub(super) imports: Imports,
 }
 
 impl Waiting {
@@ -284,6 +286,7 @@ impl ChannelTask {
                     if let Some(ended) = self.flushed(outcome) {
                         return self.end(ended).await;
                     }
+                    self.rest_flushed_imports(now);
                     self.go_on_with_arrived(now);
                 }
                 Event::Deadline if now >= idle_at => {
@@ -309,6 +312,7 @@ impl ChannelTask {
             self.go_on(now);
             self.write_chunks(now);
             self.advance_departures(now);
+            self.flush_imports(now);
             self.flush_if_due(now);
             self.carry_out();
             self.watching.note_unflushed(&mut self.state);
@@ -451,7 +455,11 @@ impl ChannelTask {
                     self.state.check_tail(stream, now)
                 };
                 match tail {
-                    Ok(tail) => self.waiting.answers.send(&self.lease, &self.stats, Answer::Tail(reply, tail)),
+                    Ok(tail) => {
+                        self.waiting
+                            .answers
+                            .send(&self.lease, &self.stats, Answer::Tail(reply, tail));
+                    }
                     Err(refusal) => drop(reply.send(Err(refusal))),
                 }
             }
@@ -474,8 +482,7 @@ impl ChannelTask {
     }
 
     fn append(&mut self, append: Append, now: Instant, now_ms: u64) {
-        self.stats
-            .append_received(append.batch.len(), append.batch.metered_bytes());
+        self.stats.append_received(&append.batch);
         self.gate
             .pause(self.state.pause_after(frame_len_max(&append)), now);
         self.state.append(append, now, now_ms);
@@ -712,23 +719,6 @@ impl ChannelTask {
             self.epoch,
             self.flushing.now_ms(),
         ))
-    }
-
-    /// An import skips or ends only while its stream is dormant, and only then is an unfinished creation replaced. Takes
-    /// the next step towards that.
-    fn rest_if_importing(&mut self, stream: StreamId, now: Instant) {
-        let Some(streamlet) = self
-            .state
-            .streamlet(stream)
-            .filter(|it| it.is_importing() || it.awaits_first_append())
-        else {
-            return;
-        };
-        if streamlet.flushed() == streamlet.assigned() {
-            self.deactivate_if_idle(stream, now, now);
-        } else {
-            self.state.flush_soon(stream);
-        }
     }
 
     /// Writes out everything that was numbered, waits until it is durable, and ends.

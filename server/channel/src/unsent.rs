@@ -19,8 +19,8 @@ pub struct Note {
     pub frame: Frame,
     /// What its commands do.
     pub commanded: Option<Box<Commanded>>,
-    /// Its batch was appended here, and not on a channel that the stream has left.
-    pub is_new: bool,
+    /// The appends that it counts as. 0 if they were made on a channel that the stream has left.
+    pub appends: u16,
 }
 
 /// The frames of a chunk that storage does not have yet.

@@ -69,7 +69,7 @@ fn a_bucket_holds_everything_below_millrace() {
         let config = NodeConfig::resolve(plan.settings).unwrap();
         assert_eq!(config.store, Some(format!("s3://b/{prefix}millrace")));
         assert_eq!((config.metadata, config.data_dir), (MetadataMode::Store, None));
-        assert_eq!(config.linger, Duration::from_millis(50));
+        assert_eq!(config.linger, Duration::from_millis(72));
     }
 }
 

@@ -62,6 +62,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::StartingLeads | Bug::UnprobedOwns | Bug::CrashLoopOwns | Bug::WrongAddressKept => {
             ("plain", Series("unwell"))
         }
+        Bug::JoinedAckFromStart => ("sessions", Drawn("store-slow")),
         Bug::ResentAsRefused => ("mixed", Series("handover")),
         Bug::AnsweredUndecided | Bug::VoidFramesReplayed => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
         Bug::WithdrawnOfferCompleted => ("mixed", Rounds(DECISIONS_ARE_LATE, 5.0)),
@@ -264,7 +265,8 @@ pub(super) fn place(bug: Bug) -> Setup {
             | Bug::LocationIgnored => "express",
             _ => "standard",
         },
-        standalone: bug.name().starts_with("bucket-") || bug == Bug::ForeignNotFoundTrusted,
+        standalone: bug.name().starts_with("bucket-")
+            || matches!(bug, Bug::ForeignNotFoundTrusted | Bug::JoinedAckFromStart),
         haste: is_of_erasure
             || matches!(
                 bug,

@@ -19,6 +19,8 @@ pub struct ExpressConfig {
     /// The number of a zone whose store is lost, and replaced by an empty one at this start.
     pub replace: Option<u32>,
     pub linger: Duration,
+    /// Whether a replica store is a bucket.
+    pub is_billed: bool,
 }
 
 /// Where a zone is stored.

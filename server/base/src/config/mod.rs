@@ -43,11 +43,22 @@ pub struct AppendLimits {
     pub timeout: Duration,
 }
 
+/// Limits the chunks of a channel that are neither full nor urgent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteBudget {
+    /// The average time from one to the next.
+    pub interval: Duration,
+    /// A channel that was quiet may be this far ahead of that pace.
+    pub burst: Duration,
+}
+
 /// When a channel flushes, and how much may wait for it.
 #[derive(Debug, Clone)]
 pub struct FlushLimits {
     /// A flush begins when so many bytes of frames are durable since the last one began.
     pub bytes: u64,
+    /// Replaces `bytes`, if it is less, while few streams wait for a flush. That saves memory where objects are cheap.
+    pub few_streams_bytes: u64,
     /// A flush begins when the oldest durable frame has waited for so long.
     pub interval: Duration,
     /// Appends are refused while so many bytes of frames wait for a flush, the one under way included. Also bounds what
@@ -74,6 +85,7 @@ impl FlushLimits {
         const UNFLUSHED_FLUSHES_MAX: u64 = 8;
         Self {
             bytes,
+            few_streams_bytes: u64::MAX,
             interval,
             unflushed_bytes_max: UNFLUSHED_FLUSHES_MAX * bytes,
             portion_bytes_max: u64::MAX,

@@ -200,16 +200,16 @@ struct Run {
 }
 
 impl Appended {
-    pub fn note(&mut self, basin: BasinId, class: StorageClass, bytes: u64) {
+    pub fn note(&mut self, basin: BasinId, class: StorageClass, batches: u64, bytes: u64) {
         match self.0.last_mut() {
             Some(run) if run.basin == basin && run.class == class => {
-                run.batches += 1;
+                run.batches += batches;
                 run.bytes += bytes;
             }
             _ => self.0.push(Run {
                 basin,
                 class,
-                batches: 1,
+                batches,
                 bytes,
             }),
         }

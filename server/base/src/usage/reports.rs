@@ -296,9 +296,9 @@ mod tests {
         for round in 1..=4 {
             let mut appended = Appended::default();
             for bytes in [10, 20] {
-                appended.note(BASIN, StorageClass::Express, bytes);
+                appended.note(BASIN, StorageClass::Express, 1, bytes);
             }
-            appended.note(BasinId(8), StorageClass::Express, 5);
+            appended.note(BasinId(8), StorageClass::Express, 1, 5);
             reports.usage.appended(&mut appended);
             held.read(5);
             reports.usage.basin_did(&name(), Counter::CheckTail);

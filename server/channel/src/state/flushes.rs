@@ -16,7 +16,7 @@ use super::ChannelState;
 use crate::flush::{Fate, FlushKind, FlushPlan, Flushed, Reach, StreamSnapshot};
 use crate::log::LogPosition;
 use crate::message::Refusal;
-use crate::streamlet::{Streamlet, Streamlets};
+use crate::streamlet::Streamlets;
 
 /// Bytes of writer tables that one flush writes. A session whose writer finds no room, and whose owner crashes before
 /// the next flush, may have to tell its client that an outcome is unknown.
@@ -33,13 +33,6 @@ impl ChannelState {
             self.unflushed.flush_soon();
         }
         Ok(streamlet.tail())
-    }
-
-    /// What is in no segment of the stream is flushed as soon as that can be: by the flush under way, if it has the stream.
-    pub fn flush_soon(&mut self, stream: StreamId) {
-        if !self.streamlet(stream).is_some_and(Streamlet::is_being_flushed) {
-            self.unflushed.flush_soon();
-        }
     }
 
     /// Makes a flush due if any stream has records for it.

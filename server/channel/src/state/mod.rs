@@ -31,8 +31,7 @@ use millrace_api::durable::Reason;
 use millrace_api::id::{ChunkSeq, Epoch, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::Seek;
-use millrace_server_base::config::FlushLimits;
-use millrace_server_base::config::TrimGrace;
+use millrace_server_base::config::{FlushLimits, TrimGrace, WriteBudget};
 use millrace_server_base::space::Allowance;
 use millrace_server_base::traces::{FROM, Span};
 use millrace_server_base::usage::Appended;
@@ -91,8 +90,8 @@ pub struct ChannelLimits {
     pub chunk_bytes: usize,
     /// A chunk is closed when its first record has waited this long, even if others are in flight.
     pub linger: Duration,
-    /// An idle channel also waits until `linger` has passed since its last chunk.
-    pub strict_linger: bool,
+    /// Without one, an idle channel always writes at once.
+    pub write_budget: Option<WriteBudget>,
     /// The newest frames stay in memory for readers near the tail: those that wait for a flush, and at least this many
     /// bytes. 0 keeps none for readers. Both together, with their overhead, bound the memory.
     pub recent_bytes: usize,
@@ -194,7 +193,7 @@ impl ChannelState {
                 stream,
                 frame,
                 commanded: None,
-                is_new: false,
+                appends: 0,
             }
         });
         self.pipeline.push(notes, self.limits.chunk_bytes, now);
@@ -335,7 +334,7 @@ impl ChannelState {
             stream,
             frame,
             commanded,
-            is_new: true,
+            appends: batch.appends(),
         });
         if is_split {
             self.pipeline.push(notes.next(), 0, now);
@@ -472,7 +471,7 @@ impl ChannelState {
                 stream,
                 frame,
                 commanded,
-                is_new,
+                appends,
             } = note;
             // The stream may have left, and come back under another id.
             let is_here = |it: &&mut Box<Streamlet>| it.id == frame.header.streamlet;
@@ -483,13 +482,13 @@ impl ChannelState {
             let first = StreamPosition::new(frame.header.first_seq, frame.header.first_timestamp);
             streamlet.index.note(first, position);
             if let Some(undecided) = self.undecided.get_mut(&stream) {
-                undecided.uncounted.push(frame.header.metered_bytes);
+                undecided.uncounted.push((appends, frame.header.metered_bytes));
                 self.acknowledged
                     .extend(planted(Bug::EventWhileUndecided).then_some(stream));
-            } else if is_new {
+            } else if appends > 0 {
                 let class = streamlet.storage_class();
                 self.appended
-                    .note(streamlet.basin, class, frame.header.metered_bytes);
+                    .note(streamlet.basin, class, appends.into(), frame.header.metered_bytes);
                 streamlet.load.appended(frame.header.metered_bytes);
             }
             self.recent.push(stream, &frame);

@@ -28,8 +28,8 @@ pub(super) struct Undecided {
     pub mark: Option<Frame>,
     /// In their order, each with the chunk that it waits for as well.
     pub answers: Vec<(Option<ChunkSeq>, Held)>,
-    /// Metered bytes of each durable batch.
-    pub uncounted: Vec<u64>,
+    /// The appends and metered bytes of each durable frame.
+    pub uncounted: Vec<(u16, u64)>,
 }
 
 impl ChannelState {
@@ -115,9 +115,13 @@ impl ChannelState {
         if let Some(streamlet) = self.streams.get_mut(&stream) {
             streamlet.is_undecided = false;
             streamlet.was_unreadable(undecided.since, now);
-            for metered_bytes in undecided.uncounted {
-                self.appended
-                    .note(streamlet.basin, streamlet.storage_class(), metered_bytes);
+            for (appends, metered_bytes) in undecided.uncounted {
+                self.appended.note(
+                    streamlet.basin,
+                    streamlet.storage_class(),
+                    appends.into(),
+                    metered_bytes,
+                );
                 streamlet.load.appended(metered_bytes);
             }
         }

@@ -349,6 +349,7 @@ mod tests {
             near: None,
             replace: None,
             linger: Duration::ZERO,
+            is_billed: false,
         });
         let stores = CacheStores::new(store.map(str::to_owned), express, &env);
         (stores.unwrap(), buckets)

@@ -85,7 +85,7 @@ fn ownership(dir: &tempfile::TempDir, meta: &Meta, in_cluster: bool) -> (Ownersh
     let limits = ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 1 << 20,
         keeps_flushed: true,
         flush: FlushLimits::default(),

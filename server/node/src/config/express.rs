@@ -72,7 +72,8 @@ pub(super) fn resolve(
             )));
         }
     }
-    let linger = if zones.iter().any(is_bucket) {
+    let is_billed = zones.iter().any(is_bucket);
+    let linger = if is_billed {
         BUCKET_LINGER_DEFAULT
     } else {
         LINGER_DEFAULT
@@ -82,6 +83,7 @@ pub(super) fn resolve(
         near,
         replace,
         linger: settings.express_linger.unwrap_or(linger),
+        is_billed,
     }))
 }
 

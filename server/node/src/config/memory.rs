@@ -331,7 +331,8 @@ impl NodeConfig {
     /// Compaction joins objects below this size. It is well below the size at which objects are closed: otherwise the new
     /// objects would be small too, and would be joined again for ever.
     pub(crate) fn small_object_bytes(&self) -> u64 {
-        small_bytes(self.flush.bytes.min(self.memory.buffers.object_bytes))
+        let flush_bytes = self.flush.bytes.min(self.flush.few_streams_bytes);
+        small_bytes(flush_bytes.min(self.memory.buffers.object_bytes))
     }
 
     /// One line that says how much memory the node goes by, why, and which sizes it has.
@@ -478,7 +479,7 @@ mod tests {
             let config = within(large_flushes, Some(limit));
             assert!(8 * config.small_object_bytes() <= config.memory.buffers.object_bytes);
         }
-        assert_eq!(within(large_flushes, None).small_object_bytes(), 8 * MIB);
+        assert_eq!(within(large_flushes, None).small_object_bytes(), 4 * MIB);
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod express;
 mod given;
 #[cfg(test)]
 mod help_tests;
+mod linger;
 mod memory;
 mod metadata;
 mod secrets;
@@ -533,7 +534,7 @@ pub struct Settings {
           hide_short_help = true)]
     pub express_replace: Option<u32>,
 
-    /// Maximum time an Express record waits to be batched while another chunk is being written [default: 5ms if express lists a bucket, otherwise 1ms]
+    /// Like --linger, for Express records [default: 5ms if express lists a bucket, otherwise 1ms]
     ///
     /// Buckets bill requests: under load, a channel makes three PUT requests per interval.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_EXPRESS_LINGER",
@@ -630,19 +631,20 @@ pub struct Settings {
           hide_short_help = true)]
     pub chunk_bytes: Option<ByteSize>,
 
-    /// Maximum time a record waits to be batched while another chunk is being written [default: 2ms with a
-    /// file: or memory: store, otherwise 50ms]
+    /// Maximum time a record waits to be batched [default: 2ms with a file: or memory: store, otherwise 72ms]
     ///
-    /// A busy channel makes about one PUT request per interval. An idle channel writes immediately, unless
-    /// --strict-linger is set.
+    /// On a bucket, a channel averages at most one PUT request per interval, apart from full chunks. A quiet
+    /// channel saves up five seconds' worth of requests, so occasional appends are written immediately. Lower
+    /// it if your store does not bill requests. On a local store, a record waits only while another chunk is
+    /// being written.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_LINGER", value_parser = humantime::parse_duration,
           help_heading = "Write path", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub linger: Option<Duration>,
 
-    /// Write at most one chunk per --linger or --express-linger, also on an idle channel [default: false]
+    /// Write at most one chunk per --linger or --express-linger, without bursts [default: false]
     ///
-    /// Bounds the number of billed requests at any load, and delays an append by up to that time. Full chunks
+    /// Saves requests when appends come in short bursts, and delays each by up to that time. Full chunks
     /// are still written immediately. Both times must be at most 5s, and at most half of --append-timeout.
     #[arg(long, value_name = "BOOL", env = "MILLRACE_STRICT_LINGER", num_args = 0..=1,
           value_parser = BoolishValueParser::new(), hide_possible_values = true,
@@ -666,6 +668,7 @@ pub struct Settings {
     /// Amount of unflushed data at which a channel flushes its records from chunks to segments
     /// [default: 32MiB]
     ///
+    /// On a local store, a channel with few active streams flushes at a quarter of it, or at 8 MiB if that is more.
     /// At three times this amount, writes are throttled. At eight times, appends wait and fail with
     /// `hot_server` after 15 seconds, so a crash leaves at most that much to replay. Smaller values shorten
     /// recovery; larger values create fewer, larger objects. Streams with less than 1/128 of this amount
@@ -963,6 +966,8 @@ pub struct NodeConfig {
     pub chunk_bytes: usize,
     pub linger: Duration,
     pub strict_linger: bool,
+    /// Whether the standard store is a bucket.
+    pub is_store_billed: bool,
     /// Bytes per second.
     pub backup_rate: Option<u64>,
     pub memory: MemoryConfig,
@@ -1069,7 +1074,7 @@ impl NodeConfig {
         let local = store.as_ref().is_none_or(is_local);
         let flush = FlushLimits::default();
         let connections = ConnectionLimits::default();
-        let linger_default = Duration::from_millis(if local { 2 } else { 50 });
+        let linger_default = Duration::from_millis(if local { 2 } else { 72 });
         // The system keeps files in memory by itself. And a disk writes one chunk after the other: whoever comes next waits
         // for all that are on their way. A node that is alone has a log, which needs but one chunk that is ready when another
         // is written. Nodes that share a directory sync several files at a time.
@@ -1128,6 +1133,7 @@ impl NodeConfig {
             chunk_bytes: bytes_between("chunk-bytes", settings.chunk_bytes, chunk_default, 1, 64 * MIB)?,
             linger: settings.linger.unwrap_or(linger_default),
             strict_linger: settings.strict_linger.unwrap_or(false),
+            is_store_billed: !local,
             backup_rate,
             memory: MemoryConfig::default(),
             appends: AppendLimits {
@@ -1176,10 +1182,11 @@ impl NodeConfig {
         };
         backup::check(&config)?;
         erasure::check(&config)?;
-        check_strict_linger(&config)?;
+        linger::check(&config)?;
         cache::finish(&mut config)?;
         if has_local_pages {
             config.flush.commit_streams = FlushLimits::LOCAL_COMMIT_STREAMS;
+            config.flush.few_streams_bytes = config.flush.bytes.max(flush.bytes) / 4;
         }
         if let Some(limit) = limit {
             memory::divide(&mut config, limit, cgroup, &given, has_local_pages)?;
@@ -1314,22 +1321,6 @@ fn local_store_url(data_dir: &Path) -> Result<String, ConfigError> {
         })
 }
 
-/// Every append may wait this long, and must still have time for its write.
-fn check_strict_linger(config: &NodeConfig) -> Result<(), ConfigError> {
-    let express = config.express.as_ref().map(|express| express.linger);
-    let (longest, max) = (
-        config.linger.max(express.unwrap_or_default()),
-        Duration::from_secs(5).min(config.appends.timeout / 2),
-    );
-    if config.strict_linger && longest > max {
-        let why = format!(
-            "with strict-linger, linger and express-linger must be at most {max:?} (got {longest:?})"
-        );
-        return Err(ConfigError::Invalid(why));
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -1454,7 +1445,7 @@ mod tests {
         );
         assert_eq!(
             defaults("s3://bucket/prefix"),
-            (Duration::from_millis(50), 256 << 20, (16, 4))
+            (Duration::from_millis(72), 256 << 20, (16, 4))
         );
         assert_eq!(defaults(NO_STORE), (Duration::from_millis(2), 256 << 20, (16, 4)));
     }

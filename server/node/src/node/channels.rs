@@ -65,16 +65,18 @@ fn parts(node: &Components<'_>) -> Parts {
     let standard = ChannelLimits {
         chunk_bytes: config.chunk_bytes,
         linger: config.linger,
-        strict_linger: config.strict_linger,
+        write_budget: config.write_budget(config.linger, config.is_store_billed),
         recent_bytes: config.recent_bytes / expected,
         keeps_flushed: config.keeps_flushed,
         flush: config.flush.clone(),
         trims: config.trims,
         disk: context.space.allowance(StorageClass::Standard),
     };
-    let linger = config.express.as_ref().map(|express| express.linger);
+    let express = config.express.as_ref();
+    let (linger, is_billed) = express.map_or((config.linger, false), |it| (it.linger, it.is_billed));
     let express = ChannelLimits {
-        linger: linger.unwrap_or(config.linger),
+        linger,
+        write_budget: config.write_budget(linger, is_billed),
         disk: context.space.allowance(StorageClass::Express),
         ..standard.clone()
     };

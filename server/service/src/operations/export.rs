@@ -66,11 +66,7 @@ impl Frontend {
             if flushed.seq_num >= first_tail.get_or_insert(tail).seq_num {
                 return Ok(producers.and_then(|it| it.stream_seq).map(StreamSeq));
             }
-            if !is_exempt
-                && self
-                    .take_early_flush(lookup.ctx, resolved.channel.id())?
-                    .is_some()
-            {
+            if !is_exempt && !self.take_early_flush(lookup.ctx, resolved.channel.id())? {
                 return Err(ServiceError::Code {
                     code: ErrorCode::RateLimited,
                     message:

@@ -1,9 +1,8 @@
-//! Limits how often one client makes a channel flush early, which writes the records of all its tenants.
+//! Limits how often one client's exports make a channel flush early, which writes the records of all its tenants.
 //!
 //! Requests that wait for the same flush count once. Each node counts its own clients.
 //!
-//! If no limit applies to the token, basin or stream, only exports are counted, and not those of a token whose scope
-//! covers all basins and tokens.
+//! A token whose scope covers all basins and tokens is exempt, unless a limit applies to it or to the stream.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,14 +33,14 @@ struct Account {
 }
 
 impl EarlyFlushes {
-    /// Counts a flush, or returns when the next one is allowed.
-    fn take(&mut self, key: (Client, ChannelId), latest: FlushSeq, now: Instant) -> Option<Instant> {
+    /// Counts a flush, if it is allowed.
+    fn take(&mut self, key: (Client, ChannelId), latest: FlushSeq, now: Instant) -> bool {
         if self.accounts.len() > self.prune_above {
             self.accounts.retain(|_, account| account.paid_at > now);
             self.prune_above = 2 * self.accounts.len();
         }
         let paid_at = match self.accounts.get(&key) {
-            Some(account) if account.asked_after == latest => return None,
+            Some(account) if account.asked_after == latest => return true,
             account => account.map_or(now, |it| it.paid_at.max(now)) + INTERVAL,
         };
         let is_allowed = paid_at <= now + BURST * INTERVAL;
@@ -54,21 +53,21 @@ impl EarlyFlushes {
                 },
             );
         }
-        (!is_allowed).then(|| paid_at - BURST * INTERVAL)
+        is_allowed
     }
 }
 
 impl Frontend {
-    /// Counts the channel's next flush for the caller. If they have caused too many, returns when to ask again.
+    /// Counts the channel's next flush for the caller. `false` if they have caused too many.
     pub(super) fn take_early_flush(
         &self,
         ctx: &RequestContext,
         channel: ChannelId,
-    ) -> Result<Option<Instant>, ServiceError> {
+    ) -> Result<bool, ServiceError> {
         let found = self.meta.state().at_once(|view| view.channel(channel));
         let found = found.map_err(|error| read_error(&error.into()))?;
         let key = (ctx.client().family(), channel);
-        Ok(found.and_then(|it| self.early_flushes.lock().take(key, it.flush_seq, Instant::now())))
+        Ok(found.is_none_or(|it| self.early_flushes.lock().take(key, it.flush_seq, Instant::now())))
     }
 }
 
@@ -79,11 +78,8 @@ mod tests {
     #[test]
     fn a_client_gets_a_burst_and_then_one_flush_per_interval() {
         let (mut flushes, now) = (EarlyFlushes::default(), Instant::now());
-        let mut take = |token, latest, at| {
-            flushes
-                .take((Client::Token(token), ChannelId(1)), FlushSeq(latest), at)
-                .is_none()
-        };
+        let mut take =
+            |token, latest, at| flushes.take((Client::Token(token), ChannelId(1)), FlushSeq(latest), at);
         for latest in 0..10 {
             assert!(take(1, latest, now) && take(1, latest, now));
         }

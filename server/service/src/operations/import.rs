@@ -31,7 +31,7 @@ use millrace_raft::error::MetaError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 use millrace_server_channel::message::Refusal;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::basins::page_limit;
 use super::convert::outcome;
@@ -305,10 +305,6 @@ impl Frontend {
         let deadline = Instant::now() + OWNER_TIMEOUT;
         let mut search = Search::new(OWNER_TIMEOUT);
         let mut found = Some(self.imported(import).await?);
-        let is_limited = self
-            .limits
-            .on(ctx.caller.lineage(), import.basin, import.stream)
-            .is_some();
         // In any other state the command is decided at once.
         let must_rest = |stream: &StreamRecord| {
             let is_active = stream.open.is_some() && !planted(Bug::ImportEndedActive);
@@ -319,13 +315,6 @@ impl Frontend {
         loop {
             stalled = stalled.filter(|stream| found.as_ref() == Some(stream));
             if let Some(stream) = found.as_ref().filter(|stream| must_rest(stream)) {
-                if let Some(open) = stream.open.as_ref().filter(|_| is_limited)
-                    && let Some(slot) = self.take_early_flush(ctx, open.channel)?
-                {
-                    // At most a second. All who wait go on together, and the first one pays.
-                    sleep_until(slot).await;
-                    self.take_early_flush(ctx, open.channel)?;
-                }
                 // Whatever the owner says, the metadata show whether it has worked.
                 let _ = timeout_at(deadline, self.refresh(stream)).await;
             } else if stalled.is_none() {
@@ -339,13 +328,18 @@ impl Frontend {
                     .await
                 {
                     Ok(reply) if is_done(&reply.stream) => return Ok(stream_import(&reply.stream)),
-                    Ok(reply) => stalled = found.filter(|before| *before == reply.stream),
+                    Ok(reply) => stalled = found.take().filter(|before| *before == reply.stream),
                     Err(MetaError::Refused(Refused::NotFlushed)) => {}
                     Err(error) => return Err(change_error(&error)),
                 }
             }
             // Part of a skip may be applied, so the error must not promise otherwise.
-            search.again(self, Refusal::Stopped).await.map_err(|_| {
+            let paused = tokio::select! {
+                biased;
+                paused = search.again(self, Refusal::Stopped) => paused,
+                Some(()) = self.until_dormant(import.id), if found.as_ref().is_some_and(must_rest) => Ok(()),
+            };
+            paused.map_err(|_| {
                 let why = if stalled.is_some() {
                     "the stream's older records are still being dropped; retry"
                 } else {
@@ -355,6 +349,17 @@ impl Frontend {
             })?;
             let latest = self.meta.state().stream_by_id(import.id);
             found = latest.map_err(|error| read_error(&error.into()))?;
+        }
+    }
+
+    /// `None` if the metadata cannot tell.
+    async fn until_dormant(&self, stream: StreamId) -> Option<()> {
+        loop {
+            let applied = self.meta.applied_index();
+            if self.meta.state().stream_by_id(stream).ok()??.open.is_none() {
+                return Some(());
+            }
+            self.meta.wait_applied(applied + 1).await.ok()?;
         }
     }
 

@@ -277,7 +277,8 @@ async fn every_limit_applies_to_the_copy_of_a_fork() {
 async fn concurrent_forks_do_not_overshoot_the_storage_limit() {
     let (node, _file) = limited("[basins.'*']\nstorage = 100_000").await;
     source(&node, "s").await;
-    // This flushes both streams.
+    sleep(Duration::from_secs(20)).await;
+    eventually("it is flushed", async || node.flushed_records(&stream("s")) > 0).await;
     create(&node, "first", fork_of("s", None, 30_000)).await.unwrap();
     let forks = ["a", "b", "c"].map(|name| create(&node, name, fork_of("s", None, 30_000)));
     let refusals: Vec<_> = join_all(forks)

@@ -16,6 +16,7 @@ mod fairness;
 mod flood;
 mod in_store;
 mod init_file;
+mod joined;
 mod live_read;
 mod logged;
 mod portions;

@@ -72,7 +72,7 @@ impl Bare {
         let limits = ChannelLimits {
             chunk_bytes: 1 << 20,
             linger: Duration::from_millis(1),
-            strict_linger: false,
+            write_budget: None,
             recent_bytes: 1 << 20,
             keeps_flushed: true,
             flush: FlushLimits::default(),

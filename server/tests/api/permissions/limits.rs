@@ -205,12 +205,14 @@ async fn a_fork_must_fit_into_the_remaining_storage() {
         "",
     );
     durable(&api.on("first"), &fork).await.unwrap();
+    // It fits as long as the source is not flushed.
+    let _ = durable(&api.on("second"), &fork).await;
     durable(&api, &fork).await.refused("quota_exhausted");
     api.refuses(Call::GetStream, "stream_not_found").await;
 }
 
 #[tokio::test]
-async fn exports_and_forks_cause_a_burst_of_flushes_and_then_one_per_second() {
+async fn exports_cause_a_burst_of_flushes_and_then_one_per_second_and_forks_cause_none() {
     for forks in [false, true] {
         let (node, _file) = crate::http::limits::node("[basins.'*']\nappend-bytes = '1MiB'");
         let api = Caller::at(node.addr)
@@ -233,10 +235,10 @@ async fn exports_and_forks_cause_a_burst_of_flushes_and_then_one_per_second() {
                 refusal.refused("rate_limited");
             }
         }
-        let [flushes] = counters(&node, ["flushes"]).await;
-        assert!(
-            (9..=10 + began.elapsed().as_secs()).contains(&flushes),
-            "{flushes}"
-        );
+        let [all, own] = counters(&node, ["flushes", "own_flushes"]).await;
+        let secs = began.elapsed().as_secs();
+        // Beside those of `flush-interval`.
+        let expected = if forks { 0..=secs / 20 } else { 9..=10 + secs };
+        assert!(expected.contains(&(all - own)), "{all} {own}");
     }
 }

@@ -14,7 +14,7 @@ fn forgetful() -> Channel {
     let mut channel = Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 0,
         keeps_flushed: true,
         flush: FlushLimits::default(),
@@ -134,7 +134,7 @@ fn a_distant_chunk_that_is_in_memory_is_not_the_end() {
     let mut channel = Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 900,
         keeps_flushed: true,
         flush: none_waits(),

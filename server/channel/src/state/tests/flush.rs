@@ -14,7 +14,7 @@ pub(super) fn forgetful(unflushed_bytes_max: u64) -> Channel {
     Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 0,
         keeps_flushed: true,
         flush: FlushLimits {
@@ -451,4 +451,31 @@ fn adopted_chunks_are_flushed_although_their_streams_are_gone() {
     };
     let mut unflushed = Unflushed::new(start, &log, Vec::new(), FlushLimits::default());
     assert!(unflushed.deadline(&log, Instant::now()).is_some());
+}
+
+#[test]
+fn a_flush_is_due_early_only_while_few_streams_wait() {
+    for (streams, due_kib) in [(1, 256), (6, 384), (100, 1024)] {
+        let limits = FlushLimits {
+            few_streams_bytes: 256 << 10,
+            ..FlushLimits::new(1 << 20, Duration::from_secs(20))
+        };
+        let (log, now) = (ChunkLog::new(ChannelId(1), [], Epoch(1)), Instant::now());
+        let is_due_with = |bytes| {
+            let start = FlushStart {
+                at_once: false,
+                checkpoint: at(0),
+                seq: FlushSeq(0),
+                log_index: 0,
+                bytes,
+            };
+            let streams = (0..streams).map(StreamId).collect();
+            Unflushed::new(start, &log, streams, limits.clone()).deadline(&log, now) == Some(now)
+        };
+        assert_eq!(
+            [(due_kib << 10) - 1, due_kib << 10].map(is_due_with),
+            [false, true],
+            "{streams}"
+        );
+    }
 }

@@ -9,7 +9,7 @@ fn opened(importing: bool) -> Channel {
     let mut channel = Channel::without_streams(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 1 << 20,
         keeps_flushed: true,
         flush: FlushLimits::default(),

@@ -58,7 +58,7 @@ impl Channel {
         let limits = ChannelLimits {
             chunk_bytes: 1 << 20,
             linger: Duration::from_millis(5),
-            strict_linger: false,
+            write_budget: None,
             recent_bytes: 1 << 20,
             keeps_flushed: true,
             flush: FlushLimits::default(),
@@ -283,11 +283,18 @@ fn chunk_is_written_at_once_when_idle_and_at_linger_otherwise() {
 }
 
 #[test]
-fn strict_linger_spaces_the_chunks_of_an_idle_channel() {
-    for (is_strict, wait_ms) in [(false, 0), (true, 3)] {
+fn a_budget_spaces_the_chunks_of_an_idle_channel_after_a_burst() {
+    for (burst_ms, waits_ms) in [
+        (None, [0, 0, 0, 0, 0, 0]),
+        (Some(0), [0, 4, 4, 4, 0, 4]),
+        (Some(10), [0, 0, 0, 2, 0, 0]),
+    ] {
         let mut channel = Channel::new();
-        channel.state.limits.strict_linger = is_strict;
-        for (pause_ms, wait_ms) in [(0, 0), (2, wait_ms), (9, 0)] {
+        channel.state.limits.write_budget = burst_ms.map(|burst_ms| WriteBudget {
+            interval: Duration::from_millis(5),
+            burst: Duration::from_millis(burst_ms),
+        });
+        for (pause_ms, wait_ms) in [0, 1, 1, 1, 99, 1].into_iter().zip(waits_ms) {
             channel.now += Duration::from_millis(pause_ms);
             let (_answer, slot) = (channel.append(one("a")), channel.state.pipeline.next_slot);
             channel.now += Duration::from_millis(wait_ms);
@@ -299,11 +306,32 @@ fn strict_linger_spaces_the_chunks_of_an_idle_channel() {
 }
 
 #[test]
+fn full_and_urgent_chunks_neither_wait_for_the_budget_nor_use_it() {
+    let (mut channel, interval) = (Channel::new(), Duration::from_secs(1));
+    channel.state.limits.write_budget = Some(WriteBudget {
+        interval,
+        burst: Duration::ZERO,
+    });
+    for kind in ["first", "full", "urgent"] {
+        let (_answer, slot) = (channel.append(one("a")), channel.state.pipeline.next_slot);
+        match kind {
+            "full" => channel.state.pipeline.close_if_full(1),
+            "urgent" => channel.state.pipeline.hurry(),
+            _ => {}
+        }
+        assert!(channel.state.next_chunk(channel.now).is_some(), "{kind}");
+        channel.durable(slot);
+    }
+    let _answer = channel.append(one("a"));
+    assert_eq!(channel.state.write_deadline(), Some(channel.now + interval));
+}
+
+#[test]
 fn full_chunks_wait_for_slots_in_order() {
     let limits = ChannelLimits {
         chunk_bytes: 1,
         linger: Duration::from_secs(1),
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 1 << 20,
         keeps_flushed: true,
         flush: FlushLimits::default(),
@@ -418,7 +446,7 @@ fn a_follower_gets_a_batch_that_trims_itself_and_so_does_who_comes_a_moment_late
     let mut channel = Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::from_millis(5),
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 1 << 20,
         keeps_flushed: true,
         flush: FlushLimits::default(),
@@ -672,7 +700,7 @@ fn evicted_frames_are_found_in_chunks_and_memory_takes_over_without_gap() {
     let limits = ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
-        strict_linger: false,
+        write_budget: None,
         recent_bytes: 1500,
         keeps_flushed: true,
         flush: none_waits(),

@@ -372,7 +372,7 @@ fn an_undecided_stream_is_neither_flushed_nor_deactivated() {
     assert!(b.state.deactivate(STREAM, now, now).is_none());
     let _held = b.append(one("a"));
     b.settle();
-    b.state.flush_soon(STREAM);
+    b.state.flush_records_soon();
     assert!(b.state.must_flush_first(now), "further moves wait");
     assert_eq!(b.state.flush_deadline(now), None);
     assert!(

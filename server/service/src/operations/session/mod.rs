@@ -6,6 +6,7 @@
 //! A node that is alone has no other owner: its own sessions go without numbers.
 
 mod attempts;
+mod joined;
 mod redirect;
 mod under_way;
 
@@ -26,6 +27,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::attempts::{Attempts, Next, NotApplied};
+use self::joined::JoinedAck;
 pub use self::under_way::Writer;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Charge, LimitedSession};
@@ -119,14 +121,17 @@ impl Frontend {
         resolved: Resolved,
         numbering: Numbering,
     ) -> Result<AppendSession, ServiceError> {
+        let key = ctx.key.for_append(&resolved.record)?;
         Ok(AppendSession {
+            may_join: matches!(numbering, Numbering::None) && key.is_none(),
             has_traced: AtomicBool::new(false),
             commands: ctx.caller.commands(basin, stream),
             limited: None,
             is_json: resolved.record.is_json(),
             renewal: self.renewal(basin, &resolved.record),
             shared: Arc::new(Shared {
-                key: ctx.key.for_append(&resolved.record)?,
+                key,
+                joined_ack: JoinedAck::default(),
                 frontend: self.clone(),
                 ctx: ctx.without_key(),
                 basin: basin.clone(),
@@ -161,6 +166,7 @@ pub struct AppendSession {
     /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
     is_json: bool,
+    may_join: bool,
     renewal: Option<Renewal>,
 }
 
@@ -175,6 +181,8 @@ pub struct PendingAck {
     shared: Arc<Shared>,
     /// The number that the caller gave it, or 0.
     pub(crate) number: u64,
+    /// Its records, if it shares a batch with other inputs.
+    joined_records: Option<u16>,
     /// In memory of its own: few sessions have limits.
     charge: Option<Box<Charge>>,
     pub(crate) submitted: Submitted,
@@ -193,6 +201,7 @@ struct Shared {
     key: Option<StreamKey>,
     admission: Admission,
     under_way: Mutex<UnderWay>,
+    joined_ack: JoinedAck,
 }
 
 impl AppendSession {
@@ -251,17 +260,20 @@ impl AppendSession {
     ) -> Result<Vec<PendingAck>, ServiceError> {
         let (shared, first) = (&self.shared, &inputs[0].batch);
         let charge = self.check(first).await?;
-        let count = if charge.is_some() {
+        let mut count = if charge.is_some() {
             1
         } else {
             self.group_len(inputs)
         };
         let received = Instant::now();
         let (mut pending, mut spans, mut cost) = (Vec::with_capacity(count), Vec::new(), Cost::default());
-        for SessionInput { batch, number } in &mut inputs[..count] {
+        let joinable = joined::joinable(&inputs[..count]);
+        let joins = self.may_join && joinable > 1;
+        for SessionInput { batch, number } in &inputs[..if joins { joinable } else { count }] {
             pending.push(PendingAck {
                 shared: shared.clone(),
                 number: number.map_or(0, |it| it.number),
+                joined_records: joins.then_some(batch.len() as u16),
                 charge: None,
                 submitted: Submitted {
                     received,
@@ -269,6 +281,12 @@ impl AppendSession {
                     metered_bytes: batch.metered_bytes(),
                 },
             });
+        }
+        if joins {
+            joined::join(inputs, joinable);
+            count = 1;
+        }
+        for SessionInput { batch, .. } in &mut inputs[..count] {
             if let Some(key) = &shared.key {
                 *batch = key.encrypt(batch, || shared.frontend.env.random_u128());
             }
@@ -350,6 +368,9 @@ impl AppendSession {
 impl PendingAck {
     /// Like [`wait`](Self::wait), if the acknowledgement has arrived. Otherwise it changes nothing.
     pub(crate) fn try_ack(&self) -> Option<AppendAck> {
+        if let Some(ack) = self.earlier_ack() {
+            return Some(ack);
+        }
         let mut under_way = self
             .shared
             .under_way
@@ -358,7 +379,20 @@ impl PendingAck {
             .filter(|_| self.charge.is_none())?;
         let ack = under_way.inputs.front_mut()?.attempts.take_ack()?;
         under_way.acknowledged();
-        Some(ack)
+        Some(self.own_part(ack))
+    }
+
+    /// Its acknowledgement, if that came with an earlier input's.
+    fn earlier_ack(&self) -> Option<AppendAck> {
+        self.joined_records?;
+        Some(self.own_part(self.shared.joined_ack.take()?))
+    }
+
+    fn own_part(&self, ack: AppendAck) -> AppendAck {
+        match self.joined_records {
+            Some(records) => self.shared.joined_ack.split(ack, records),
+            None => ack,
+        }
     }
 
     /// Waits until the append is durable or has failed. While the stream has no owner it waits for one, and for
@@ -368,13 +402,16 @@ impl PendingAck {
     ///
     /// [`ServiceError::WriterUnknown`] if a numbered input may have been applied when it was sent before.
     pub async fn wait(self) -> Result<AppendAck, ServiceError> {
+        if let Some(ack) = self.earlier_ack() {
+            return Ok(ack);
+        }
         let outcome = match self.shared.oldest().await {
             Ok(Ok(ack)) => Ok(ack),
             // In memory of its own: it is rare, and sessions that wait are many.
             Ok(Err(refused)) => Box::pin(self.shared.search(refused)).await,
             Err(failure) => Err(failure),
         };
-        let outcome = outcome.map_err(ServiceError::from);
+        let outcome = outcome.map(|ack| self.own_part(ack)).map_err(ServiceError::from);
         if let Some(charge) = self.charge {
             charge.settle(&outcome);
         }
