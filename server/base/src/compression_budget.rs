@@ -37,7 +37,8 @@ impl CompressionBudget {
     pub fn timed<T>(&self, compress: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let compressed = compress();
-        self.charge(began.elapsed());
+        // The process may have been suspended meanwhile.
+        self.charge(began.elapsed().min(BURST / 2));
         compressed
     }
 

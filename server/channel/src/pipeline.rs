@@ -8,7 +8,7 @@
 //!
 //! Slots are given to chunks in order, and chunks leave in order. A chunk goes to the writer when nothing is on its
 //! way, after `linger`, or at `chunk-bytes`, if one of `inflight-chunks` places is free. So an idle channel pays one
-//! request for each append, and a busy one few. On a bucket, those that are neither full nor urgent also wait for a
+//! request for each append, and a busy one few. On a bucket, those that are neither large nor urgent also wait for a
 //! budget of writes.
 
 use std::collections::VecDeque;
@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, StreamId, StreamletId};
 use millrace_api::position::StreamPosition;
+use millrace_server_base::config::WriteBudget;
 use millrace_server_base::time_budget::TimeBudget;
 use millrace_server_base::traces::Span;
 use millrace_wal::{AckPrefix, ChunkBuilder, Frame};
@@ -55,6 +56,12 @@ struct OpenChunk {
 }
 
 impl OpenChunk {
+    /// The budget that it draws on, unless it is exempt.
+    fn budget(&self, limits: &ChannelLimits) -> Option<WriteBudget> {
+        let applies = |it: &WriteBudget| !self.is_urgent && self.frames.encoded_len() < it.exempt_bytes;
+        limits.write_budget.filter(applies)
+    }
+
     /// Leaves an empty one with room for about as many appends, so that its lists are not copied as they grow.
     fn close(&mut self) -> Self {
         let room = self.frames.batches().next_power_of_two();
@@ -206,7 +213,7 @@ impl Pipeline {
         if !self.in_flight.is_empty() {
             due += limits.linger;
         }
-        Some(match limits.write_budget {
+        Some(match self.open.budget(limits) {
             Some(budget) => self.budget.ready_at(budget.burst, due),
             None => due,
         })
@@ -221,7 +228,7 @@ impl Pipeline {
                 if now < self.write_deadline(limits)? {
                     return None;
                 }
-                if let Some(budget) = limits.write_budget.filter(|_| !self.open.is_urgent) {
+                if let Some(budget) = self.open.budget(limits) {
                     self.budget.charge(budget.interval, now);
                 }
                 self.open.close()

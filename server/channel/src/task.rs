@@ -337,6 +337,7 @@ impl ChannelTask {
             appends,
             self.state.flush_deadline(now),
             self.departures_deadline(now),
+            self.imports_deadline(now),
         ];
         others.into_iter().flatten().fold(idle_at, Instant::min)
     }

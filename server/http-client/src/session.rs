@@ -90,6 +90,8 @@ pub struct Reader<'a> {
     stream: &'a StreamApi,
     rest: Range<SeqNum>,
     session: Option<Messages>,
+    /// If not, each batch takes a request.
+    pub uses_sessions: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -98,6 +100,7 @@ impl<'a> Reader<'a> {
             stream,
             rest: range,
             session: None,
+            uses_sessions: true,
         }
     }
 
@@ -140,6 +143,9 @@ impl<'a> Reader<'a> {
     }
 
     async fn session_batch(&mut self) -> Result<Option<Vec<SequencedRecord>>> {
+        if !self.uses_sessions {
+            return Ok(None);
+        }
         let (stream, Range { start, end }) = (self.stream, self.rest.clone());
         let session = match self.session.take() {
             Some(session) => session,

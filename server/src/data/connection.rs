@@ -116,6 +116,7 @@ impl Connection {
             api,
             path: path.clone(),
             retry_for: RETRY_FOR,
+            uses_sessions: true,
         })
     }
 }
@@ -126,6 +127,8 @@ pub struct Stream {
     pub path: StreamPath,
     /// How long queries and bounded reads are retried.
     pub retry_for: Duration,
+    /// Whether bounded reads do.
+    pub uses_sessions: bool,
 }
 
 impl Stream {

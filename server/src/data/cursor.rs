@@ -174,6 +174,7 @@ impl Cursor<'_> {
             let reader = self
                 .range
                 .get_or_insert_with(|| Reader::new(&stream.api, self.next..end));
+            reader.uses_sessions = stream.uses_sessions;
             let had_session = reader.has_session();
             let batch = reader.next_batch().await?;
             // A session stays with its stream, but each new request looks up the name again.

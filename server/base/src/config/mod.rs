@@ -50,6 +50,8 @@ pub struct WriteBudget {
     pub interval: Duration,
     /// A channel that was quiet may be this far ahead of that pace.
     pub burst: Duration,
+    /// A chunk of this size is exempt too, because its request costs little per byte.
+    pub exempt_bytes: u64,
 }
 
 /// When a channel flushes, and how much may wait for it.

@@ -433,6 +433,10 @@ impl ChannelState {
         self.pipeline.backlog(self.limits.chunk_bytes)
     }
 
+    pub fn write_budget(&self) -> Option<WriteBudget> {
+        self.limits.write_budget
+    }
+
     pub fn chunk_bytes(&self) -> usize {
         self.limits.chunk_bytes
     }

@@ -118,10 +118,7 @@ impl Control {
         let (now, mut term) = (Instant::now(), self.term());
         let Some(term) = term.as_mut() else { return false };
         if planted(Bug::WorkerForgottenOwning)
-            && term
-                .reports
-                .get(&node)
-                .is_some_and(|it| it.at.elapsed().as_millis() > 150)
+            && (self.shared.meta.suspects().borrow().iter()).any(|it| it.node == node)
         {
             return true;
         }

@@ -8,13 +8,21 @@ use super::{ConfigError, NodeConfig};
 
 /// On a bucket, a quiet channel saves up the writes of this much time.
 const BURST: Duration = Duration::from_secs(5);
+/// So that a fork, or a client that sends one large batch at a time, is not slowed.
+const EXEMPT_BYTES: u64 = 512 << 10;
 
 impl NodeConfig {
     /// For the channels with this `linger`. `is_billed` if their chunks go to a bucket.
     pub(crate) fn write_budget(&self, linger: Duration, is_billed: bool) -> Option<WriteBudget> {
-        (is_billed || self.strict_linger).then(|| WriteBudget {
+        let (burst, exempt_bytes) = match self.strict_linger {
+            true => (Duration::ZERO, u64::MAX),
+            false if is_billed => (BURST, EXEMPT_BYTES),
+            false => return None,
+        };
+        Some(WriteBudget {
             interval: linger.min(self.wait_max()),
-            burst: if self.strict_linger { Duration::ZERO } else { BURST },
+            burst,
+            exempt_bytes,
         })
     }
 

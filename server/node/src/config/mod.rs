@@ -633,10 +633,10 @@ pub struct Settings {
 
     /// Maximum time a record waits to be batched [default: 2ms with a file: or memory: store, otherwise 72ms]
     ///
-    /// On a bucket, a channel averages at most one PUT request per interval, apart from full chunks. A quiet
-    /// channel saves up five seconds' worth of requests, so occasional appends are written immediately. Lower
-    /// it if your store does not bill requests. On a local store, a record waits only while another chunk is
-    /// being written.
+    /// On a bucket, a channel averages at most one PUT request per interval, apart from chunks of 512 KiB or
+    /// more. A quiet channel saves up five seconds' worth of requests, so occasional appends are written
+    /// immediately. An idle channel never waits for more than 5s. Lower it if your store does not bill
+    /// requests. On a local store, a record waits only while another chunk is being written.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_LINGER", value_parser = humantime::parse_duration,
           help_heading = "Write path", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
@@ -668,12 +668,12 @@ pub struct Settings {
     /// Amount of unflushed data at which a channel flushes its records from chunks to segments
     /// [default: 32MiB]
     ///
-    /// On a local store, a channel with few active streams flushes at a quarter of it, or at 8 MiB if that is more.
     /// At three times this amount, writes are throttled. At eight times, appends wait and fail with
     /// `hot_server` after 15 seconds, so a crash leaves at most that much to replay. Smaller values shorten
     /// recovery; larger values create fewer, larger objects. Streams with less than 1/128 of this amount
     /// may wait for a later flush, until `flush-interval` at most. At most 512 MiB. If --memory lowers
-    /// the default, appends still wait only at 256 MiB.
+    /// the default, appends still wait only at 256 MiB. On a local store, a channel with few active streams
+    /// flushes at a quarter of this amount, or at 8 MiB if that is more.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_FLUSH_BYTES", help_heading = "Background work",
           hide_short_help = true)]
     pub flush_bytes: Option<ByteSize>,

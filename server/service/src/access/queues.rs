@@ -60,7 +60,7 @@ impl Access {
         QueueSpec { prefix, ..spec }
     }
 
-    /// Counts as a session until it is answered.
+    /// One that may wait counts as a session until it is answered.
     pub async fn claim(
         &self,
         basin: &BasinName,

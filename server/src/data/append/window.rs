@@ -12,6 +12,8 @@ use super::session::Mode;
 
 /// How long an acknowledgement counts, and so about how long the batches in flight take.
 const HORIZON: Duration = Duration::from_secs(10);
+/// The same for the number of batches. Those in flight delay a stop.
+const BATCHES_HORIZON: Duration = Duration::from_secs(2);
 const BATCHES_MIN: usize = 16;
 const BYTES_MIN: u64 = 1 << 20;
 const BYTES_MAX: u64 = 16 << 20;
@@ -30,16 +32,16 @@ impl Window {
 
     /// Another batch may be sent while fewer bytes than this are in flight.
     pub fn bytes(&self, now: Instant) -> u64 {
-        self.sizes(now).sum::<u64>().clamp(BYTES_MIN, BYTES_MAX)
+        self.sizes(now, HORIZON).sum::<u64>().clamp(BYTES_MIN, BYTES_MAX)
     }
 
     /// The same for batches, whose rate may be limited too.
     pub fn batches(&self, now: Instant) -> usize {
-        self.sizes(now).count().max(BATCHES_MIN)
+        self.sizes(now, BATCHES_HORIZON).count().max(BATCHES_MIN)
     }
 
-    fn sizes(&self, now: Instant) -> impl Iterator<Item = u64> {
-        let recent = self.recent.iter().take_while(move |(at, _)| now - *at < HORIZON);
+    fn sizes(&self, now: Instant, horizon: Duration) -> impl Iterator<Item = u64> {
+        let recent = self.recent.iter().take_while(move |(at, _)| now - *at < horizon);
         recent.map(|(_, bytes)| *bytes)
     }
 }
@@ -66,6 +68,6 @@ mod tests {
         let (mut window, now) = (Window::default(), Instant::now());
         (0..1000).for_each(|_| window.acknowledged(64 << 10, now));
         assert_eq!((window.bytes(now), window.batches(now)), (BYTES_MAX, 256));
-        assert_eq!(window.batches(now + HORIZON), BATCHES_MIN);
+        assert_eq!(window.batches(now + BATCHES_HORIZON), BATCHES_MIN);
     }
 }

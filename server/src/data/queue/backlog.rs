@@ -1,6 +1,7 @@
 //! Lets a worker with many slots fill them quickly, although only a few of its claims may wait.
 //!
-//! Each job allows two more claims that do not wait, so their number doubles with every round trip until one finds no job.
+//! Each job allows two extra claims that do not wait, so their number doubles with every round trip until one finds no job.
+//! Leases run while jobs are in transit, and acknowledgements share their connection. So large or late jobs end the growth.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,38 +11,61 @@ use tokio::time::Instant;
 
 /// How long a queue is taken to have no backlog after a claim found none.
 const EMPTY_FOR: Duration = Duration::from_secs(1);
+/// What the extra claims may bring together, if their jobs are as large as recent ones.
+const BYTES_MAX: usize = 1 << 20;
+/// A job is late if its claim took one part in so many of the lease.
+const LATE_PART: u32 = 10;
 
 pub struct Backlog {
-    extra_claims: Semaphore,
-    extra_claims_max: usize,
+    /// Extra claims that may be sent.
+    allowed: Semaphore,
+    /// Those, and the ones in flight.
+    extra: Cell<usize>,
+    extra_max: usize,
+    lease: Duration,
+    /// Of the largest recent job.
+    job_bytes: Cell<usize>,
     empty_at: Cell<Option<Instant>>,
 }
 
 impl Backlog {
-    pub fn new(extra_claims_max: usize) -> Self {
+    pub fn new(extra_max: usize, lease: Duration) -> Self {
         Self {
-            extra_claims: Semaphore::new(0),
-            extra_claims_max,
+            allowed: Semaphore::new(0),
+            extra: Cell::new(0),
+            extra_max,
+            lease,
+            job_bytes: Cell::new(0),
             empty_at: Cell::new(None),
         }
     }
 
-    pub fn found_job(&self, now: Instant) {
-        if self.empty_at.get().is_none_or(|at| now >= at + EMPTY_FOR) {
-            let room = (self.extra_claims_max).saturating_sub(self.extra_claims.available_permits());
-            self.extra_claims.add_permits(room.min(2));
+    /// A claim of either kind has brought a job.
+    pub fn found_job(&self, bytes: usize, sent: Instant, now: Instant) {
+        self.job_bytes.update(|recent| bytes.max(recent - recent / 16));
+        let is_empty = self.empty_at.get().is_some_and(|at| now < at + EMPTY_FOR);
+        if is_empty || now - sent > self.lease / LATE_PART {
+            return;
         }
+        let most = self.extra_max.min(BYTES_MAX / self.job_bytes.get().max(1));
+        let more = most.saturating_sub(self.extra.get()).min(2);
+        self.extra.update(|extra| extra + more);
+        self.allowed.add_permits(more);
     }
 
-    pub fn found_none(&self, now: Instant) {
-        self.empty_at.set(Some(now));
-        self.extra_claims.forget_permits(self.extra_claims_max);
-    }
-
-    /// Resolves when one more claim may be sent. Cancel safe.
+    /// Resolves when an extra claim may be sent. Report its end with [`Self::extra_ended`]. Cancel safe.
     pub async fn extra_claim(&self) {
-        let permit = self.extra_claims.acquire().await;
+        let permit = self.allowed.acquire().await;
         permit.expect("it is never closed").forget();
+    }
+
+    pub fn extra_ended(&self, has_job: bool, now: Instant) {
+        let mut ended = 1;
+        if !has_job {
+            self.empty_at.set(Some(now));
+            ended += self.allowed.forget_permits(self.extra_max);
+        }
+        self.extra.update(|extra| extra - ended);
     }
 }
 
@@ -51,16 +75,31 @@ mod tests {
 
     use super::*;
 
+    const LEASE: Duration = Duration::from_secs(30);
+
+    fn claims(backlog: &Backlog) -> usize {
+        std::iter::from_fn(|| backlog.extra_claim().now_or_never()).count()
+    }
+
     #[test]
-    fn jobs_allow_more_claims_until_one_finds_none() {
-        let (backlog, now) = (Backlog::new(5), Instant::now());
-        let claims_after = |jobs, at| {
-            (0..jobs).for_each(|_| backlog.found_job(at));
-            std::iter::from_fn(|| backlog.extra_claim().now_or_never()).count()
-        };
-        assert_eq!([0, 1, 2, 9].map(|jobs| claims_after(jobs, now)), [0, 2, 4, 5]);
-        backlog.found_job(now);
-        backlog.found_none(now);
-        assert_eq!([now, now + EMPTY_FOR].map(|at| claims_after(1, at)), [0, 2]);
+    fn only_small_and_prompt_jobs_allow_many_claims() {
+        for (jobs, bytes, secs, expected) in [(1, 10, 1, 2), (9, 10, 1, 5), (9, 300_000, 1, 3), (9, 10, 4, 0)]
+        {
+            let (backlog, sent) = (Backlog::new(5, LEASE), Instant::now());
+            (0..jobs).for_each(|_| backlog.found_job(bytes, sent, sent + Duration::from_secs(secs)));
+            assert_eq!(claims(&backlog), expected, "{jobs} {bytes} {secs}");
+        }
+    }
+
+    #[test]
+    fn a_claim_without_a_job_pauses_the_extra_ones() {
+        let (backlog, now) = (Backlog::new(2, LEASE), Instant::now());
+        backlog.found_job(10, now, now);
+        backlog.extra_claim().now_or_never().unwrap();
+        backlog.extra_ended(false, now);
+        for (at, expected) in [(now, 0), (now + EMPTY_FOR, 2)] {
+            backlog.found_job(10, at, at);
+            assert_eq!(claims(&backlog), expected);
+        }
     }
 }

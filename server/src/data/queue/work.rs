@@ -12,8 +12,10 @@ use clap::Args;
 use futures::FutureExt;
 use futures::future::{join_all, pending};
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch};
-use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_STOP_GRACE, LEASE_MAX};
+use millrace_api::json::{
+    self, AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch,
+};
+use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
 use millrace_client::worker::{self, HeldLease, LeaseRequest, STREAM_ERRORS};
 use millrace_http_client::{Error, Resend};
@@ -137,7 +139,10 @@ pub async fn run(args: WorkArgs) -> Result<()> {
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     note(&format!("waiting for jobs of {}", args.queue));
     let worker = Worker {
-        backlog: Backlog::new(usize::from(args.jobs).saturating_sub(CLAIMS_MAX)),
+        backlog: Backlog::new(
+            usize::from(args.jobs).saturating_sub(CLAIMS_MAX),
+            Duration::from_secs(args.lease.into()),
+        ),
         args,
         queue,
         claims: Semaphore::new(CLAIMS_MAX),
@@ -193,7 +198,6 @@ async fn output_closed() {
 impl Worker {
     async fn work(&self, programs: &Programs) -> Result<()> {
         while let Some((job, batch)) = self.next_job().await? {
-            self.backlog.found_job(Instant::now());
             if job.skipped > 0 {
                 let records = count_of_records(job.skipped);
                 warn(
@@ -212,10 +216,13 @@ impl Worker {
             tokio::select! {
                 biased;
                 turn = self.claims.acquire() => break turn,
-                () = self.backlog.extra_claim() => match self.claim_at_once().await {
-                    Some(job) => return Ok(Some(job)),
-                    None => self.backlog.found_none(Instant::now()),
-                },
+                () = self.backlog.extra_claim() => {
+                    let job = self.claim_at_once().await;
+                    self.backlog.extra_ended(job.is_some(), Instant::now());
+                    if job.is_some() {
+                        return Ok(job);
+                    }
+                }
             }
         };
         log::wait_for_room(|| self.stop.is_cancelled()).await;
@@ -240,7 +247,7 @@ impl Worker {
         tokio::select! {
             biased;
             claimed = self.claim_within(Some(0)) => claimed.ok()?,
-            () = worker::stopped_for(self, CLAIM_STOP_GRACE) => None,
+            () = worker::stopped_for(self, worker::Worker::lease_duration(self)) => None,
         }
     }
 
@@ -250,7 +257,13 @@ impl Worker {
             lease_secs: Some(self.args.lease),
             count: Some(self.args.count),
         };
+        let sent = Instant::now();
         match self.queue.api.claim(request).await {
+            Ok(Some(job)) => {
+                let bytes = job.1.records.iter().map(encoded_len).sum();
+                self.backlog.found_job(bytes, sent, Instant::now());
+                Ok(Some(job))
+            }
             Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
                 note(&format!("millrace: warning: {}", Failure::from(error)));
                 Ok(None)
@@ -318,6 +331,15 @@ impl Worker {
             );
         }
     }
+}
+
+/// Roughly, in a response.
+fn encoded_len(record: &json::SequencedRecord) -> usize {
+    let headers = record
+        .headers
+        .iter()
+        .map(|(name, value)| name.len() + value.len());
+    64 + record.body.len() + headers.sum::<usize>()
 }
 
 impl worker::Worker for Worker {
@@ -441,7 +463,7 @@ mod tests {
         let args = WorkArgs::from_arg_matches(&matches).unwrap();
         let worker = Worker {
             queue: args.connection.stream(&args.queue).await.unwrap(),
-            backlog: Backlog::new(0),
+            backlog: Backlog::new(0, Duration::ZERO),
             args,
             claims: Semaphore::new(CLAIMS_MAX),
             stop: CancellationToken::new(),

@@ -1,7 +1,7 @@
 //! `millrace read --prefix`: prints the matching streams in the order of their names. It reads groups of small ones at once.
 //!
-//! To follow them, it lists their tails again and reads those that have moved. So it does not keep idle streams from
-//! expiring. Memory holds a page of the list, a group's records, and a position per followed stream.
+//! To follow them, it lists their tails again and reads those that have moved. So it holds one session at most, and
+//! does not keep idle streams from expiring. Memory holds a page of the list, a group's records, and a position per followed stream.
 //!
 //! `--last` counts back from the start of the command. The list is no snapshot, so on its later pages only timestamps
 //! show which records have arrived since.
@@ -119,7 +119,9 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
                     if !checkpoint.may_read_ahead(info, args) {
                         return None;
                     }
-                    let stream = stream_of(info, false).ok()?;
+                    let mut stream = stream_of(info, false).ok()?;
+                    // Many sessions at once would overrun a limit on reads, and take those of other clients.
+                    stream.uses_sessions = false;
                     checkpoint.read_ahead(&stream, info, args).await
                 }));
                 let read_ahead = read_ahead.await;

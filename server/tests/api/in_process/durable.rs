@@ -375,3 +375,26 @@ async fn catch_up_reads_that_take_turns_for_memory_keep_their_read_ahead() {
     assert!((RUNS..=2 * RUNS * names.len()).contains(&fetched), "{fetched}");
     node.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_flushes_of_forks_keep_to_the_budget_of_writes() {
+    let node = Running::in_memory(env(), |settings| {
+        settings.linger = Some(Duration::from_millis(100));
+        settings.strict_linger = Some(true);
+    })
+    .await;
+    create(&node, "s", put("first")).await.unwrap();
+    let began = tokio::time::Instant::now();
+    for number in 0..6 {
+        create(&node, &format!("fork-{number}"), fork_of("s", None, 100))
+            .await
+            .unwrap();
+    }
+    assert!(
+        (2000..3000).contains(&began.elapsed().as_millis()),
+        "{:?}",
+        began.elapsed()
+    );
+    assert_eq!(node.flushed_records(&stream("s")), 0);
+    node.stop().await;
+}

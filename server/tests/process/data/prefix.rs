@@ -48,7 +48,7 @@ async fn a_prefix_selects_streams_and_labels_their_lines() {
     let ran = shell
         .run_with_race(
             "read $B/p/ --prefix --count 1",
-            is_session,
+            |request| request.uri().path().ends_with("/records"),
             "$M delete $B/p/1",
             None,
         )
@@ -65,8 +65,15 @@ async fn a_stream_that_cannot_be_read_does_not_hold_up_the_others() {
         "read $B --prefix --follow --last 1 --count 3",
         Some(StatusCode::BAD_GATEWAY),
     );
+    let is_read_in_turn = |request: &mut Request<Incoming>| {
+        // Reading ahead fails, so that the failure below is the one that counts.
+        if request.uri().path().ends_with("/records") && !is_session(request) {
+            *request.uri_mut() = "/missing".parse().unwrap();
+        }
+        is_session(request)
+    };
     let ran = shell
-        .run_with_race(follow, is_session, "echo 4 | $M append $B/b", status)
+        .run_with_race(follow, is_read_in_turn, "echo 4 | $M append $B/b", status)
         .await;
     assert_eq!(
         ran.assert_ok().stdout.replace("test-basin/", ""),
@@ -194,5 +201,8 @@ async fn small_streams_are_requested_together_and_printed_in_order() {
         .lines()
         .map(|line| line.split_once('\t').unwrap().1.parse::<u32>().unwrap());
     assert!(bodies.eq([1, 2].into_iter().chain(1..=50_000).chain([3, 4])));
-    assert!(kinds.starts_with("eee"), "{kinds}");
+    assert!(
+        kinds.starts_with("eee") && kinds.matches('s').count() == 1,
+        "{kinds}"
+    );
 }

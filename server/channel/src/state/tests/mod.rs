@@ -293,6 +293,7 @@ fn a_budget_spaces_the_chunks_of_an_idle_channel_after_a_burst() {
         channel.state.limits.write_budget = burst_ms.map(|burst_ms| WriteBudget {
             interval: Duration::from_millis(5),
             burst: Duration::from_millis(burst_ms),
+            exempt_bytes: u64::MAX,
         });
         for (pause_ms, wait_ms) in [0, 1, 1, 1, 99, 1].into_iter().zip(waits_ms) {
             channel.now += Duration::from_millis(pause_ms);
@@ -306,14 +307,16 @@ fn a_budget_spaces_the_chunks_of_an_idle_channel_after_a_burst() {
 }
 
 #[test]
-fn full_and_urgent_chunks_neither_wait_for_the_budget_nor_use_it() {
+fn full_large_and_urgent_chunks_neither_wait_for_the_budget_nor_use_it() {
     let (mut channel, interval) = (Channel::new(), Duration::from_secs(1));
     channel.state.limits.write_budget = Some(WriteBudget {
         interval,
         burst: Duration::ZERO,
+        exempt_bytes: 1000,
     });
-    for kind in ["first", "full", "urgent"] {
-        let (_answer, slot) = (channel.append(one("a")), channel.state.pipeline.next_slot);
+    for kind in ["first", "full", "large", "urgent"] {
+        let body = "a".repeat(if kind == "large" { 1000 } else { 1 });
+        let (_answer, slot) = (channel.append(one(&body)), channel.state.pipeline.next_slot);
         match kind {
             "full" => channel.state.pipeline.close_if_full(1),
             "urgent" => channel.state.pipeline.hurry(),
