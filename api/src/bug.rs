@@ -353,8 +353,6 @@ bugs! {
     LocationIgnored => "location-ignored",
     /// A worker never becomes a voter.
     WorkerVotes => "worker-votes",
-    /// A worker is forgotten only when it owns nothing, by its release or its expiry.
-    WorkerForgottenOwning => "worker-forgotten-owning",
     /// A worker deletes only after a majority of the voters has claimed the store anew.
     WorkerDeletesUnclaimed => "worker-deletes-unclaimed",
     /// Workers have no share of the sweeps, because they may not live for two of them.

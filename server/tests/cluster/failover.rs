@@ -214,8 +214,12 @@ async fn a_leader_that_reaches_nobody_expires_nobody_early() {
     sleep(Duration::from_secs(2)).await;
     assert_eq!(cell.meta(leader).suspects().borrow().len(), 2);
     cell.wire.heal();
+    // So that they elect nobody else.
+    cell.wire.cut((leader + 1) % 3, (leader + 2) % 3);
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(registrations(), before);
+    // The first to reconnect gives it a quorum, and the other may still be suspected then.
+    let after = registrations();
+    assert!(before.iter().filter(|it| after.contains(it)).count() >= 2);
     cell.stop_all().await;
 }
 

@@ -7,6 +7,8 @@
 //!
 //! - Two are held in two places, so that leaving out one of them shows nothing: that a stream is purged only when nobody
 //!   answers for it, and that the current epoch alone deactivates a stream.
+//! - That a worker is forgotten only when it owns nothing has a unit test. Its lease is no longer fresh by the time it has been
+//!   removed, so it would not answer.
 //! - One has nothing to hold, because a flush passes over a streamlet that is not open any more: that a late flush brings
 //!   no former fencing token back.
 //! - Two of a forced recovery have unit tests: that it keeps unconfirmed log entries, which matters only for changes of

@@ -62,7 +62,6 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::StartingLeads | Bug::UnprobedOwns | Bug::CrashLoopOwns | Bug::WrongAddressKept => {
             ("plain", Series("unwell"))
         }
-        Bug::WorkerForgottenOwning => ("watched", Rounds(WORKERS_ARE_SUSPECTED, 5.0)),
         Bug::JoinedAckFromStart => ("mixed", Drawn("hold-clients")),
         Bug::ResentAsRefused => ("mixed", Series("handover")),
         Bug::AnsweredUndecided | Bug::VoidFramesReplayed => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
@@ -342,7 +341,6 @@ pub(super) fn place(bug: Bug) -> Setup {
             | Bug::CondemnedGranted
             | Bug::GrantUnconfirmed
             | Bug::OneVoterCounts
-            | Bug::WorkerForgottenOwning
             | Bug::FollowedFromFirst => Some(20),
             _ => None,
         },
@@ -352,10 +350,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             Bug::UnknownAsRefused => Some(6_000),
             // Whoever waits for the former owner does not append through the next one while both answer.
             Bug::ExpireEarly | Bug::CondemnedGranted => Some(300),
-            Bug::OwnerReplaced
-            | Bug::OneVoterCounts
-            | Bug::FollowedFromFirst
-            | Bug::WorkerForgottenOwning => Some(200),
+            Bug::OwnerReplaced | Bug::OneVoterCounts | Bug::FollowedFromFirst => Some(200),
             // Otherwise all clients soon wait for the survivor, and the streams that move have no appends.
             Bug::RecoveryAdoptsVoid | Bug::RecoveryDropsSpeculative => Some(300),
             Bug::RecoveryTrustsTentative => Some(200),
@@ -411,9 +406,6 @@ pub(super) fn note(bug: Bug) -> Option<&'static str> {
         _ => None,
     }
 }
-
-/// A worker that has got streams is suspected while its lease is fresh.
-const WORKERS_ARE_SUSPECTED: &str = "worker:owner:1-5.5,moves:owner:2-3.5,refuse:worker:3.8-5";
 
 /// The owner is given up, and heard again before the group knows of it. Then it is deaf once more, for less than a lease.
 const OWNER_SPEAKS_AGAIN: &str = "hold:follower:1-3.7,hold:follower:4.7-9,store-hold:follower:4.7-9";

@@ -1,11 +1,9 @@
 //! Workers, and the duties of nodes.
 
-use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
 
 use super::Outcome;
 use super::cell::register_node;
-use super::channel::free_channels;
 use crate::command::{DeclareSettings, ForgetWorker, RegisterWorker, Response, SetDuties};
 use crate::refused::Refused;
 use crate::state::table::{Channels, DeclaredSettings, Nodes, ReadTable, UsageReports};
@@ -29,9 +27,6 @@ pub fn forget(txn: &mut Txn<'_>, c: &ForgetWorker) -> Outcome<Response> {
         Some(known) if !known.worker => return Err(no_worker(c.node).into()),
         Some(known) if known.incarnation == c.incarnation => {}
         _ => return Ok(Response::Done),
-    }
-    if planted(Bug::WorkerForgottenOwning) {
-        free_channels(txn, |owner| owner.node == c.node)?;
     }
     for (channel, row) in txn.rows::<Channels>(&[], None, usize::MAX)? {
         if row.owner.is_some_and(|owner| owner.node == c.node) {

@@ -96,7 +96,7 @@ impl Control {
                 .channels()?
                 .into_iter()
                 .filter_map(|channel| channel.owner);
-            if owners.any(|owner| owner.node == node) && !planted(Bug::WorkerForgottenOwning) {
+            if owners.any(|owner| owner.node == node) {
                 return Ok(());
             }
             meta.propose(ForgetWorker { node, incarnation }).await?;
@@ -117,11 +117,6 @@ impl Control {
         };
         let (now, mut term) = (Instant::now(), self.term());
         let Some(term) = term.as_mut() else { return false };
-        if planted(Bug::WorkerForgottenOwning)
-            && (self.shared.meta.suspects().borrow().iter()).any(|it| it.node == node)
-        {
-            return true;
-        }
         if !is_silent {
             term.silent_since.remove(&node);
             return false;
