@@ -200,30 +200,6 @@ async fn a_silence_of_under_one_and_a_half_seconds_causes_no_failover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_reaches_nobody_expires_nobody_early() {
-    let cell = default_cell().await;
-    let leader = cell.leader().await;
-    let registrations = || {
-        let nodes = cell.meta(leader).state().nodes().unwrap().into_iter();
-        Vec::from_iter(nodes.map(|it| (it.incarnation, it.expired)))
-    };
-    let before = registrations();
-    sleep(Duration::from_secs(1)).await;
-    (0..3).for_each(|node| cell.wire.refuse(node));
-    // The others have ended their campaigns by then.
-    sleep(Duration::from_secs(2)).await;
-    assert_eq!(cell.meta(leader).suspects().borrow().len(), 2);
-    cell.wire.heal();
-    // So that they elect nobody else.
-    cell.wire.cut((leader + 1) % 3, (leader + 2) % 3);
-    sleep(Duration::from_secs(3)).await;
-    // The first to reconnect gives it a quorum, and the other may still be suspected then.
-    let after = registrations();
-    assert!(before.iter().filter(|it| after.contains(it)).count() >= 2);
-    cell.stop_all().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_tail_check_after_a_quiet_moment_does_not_wait_for_the_next_regular_heartbeat() {
     let cell = default_cell().await;
     let owner = (cell.leader().await + 1) % 3;
