@@ -198,6 +198,13 @@ async fn a_fork_must_fit_into_the_remaining_storage() {
         .new_basin(json!({"create_stream_on_append": true}))
         .await;
     api.on("s-source").write(&[&"x".repeat(20_000)]).await;
+    // This flushes the source, so that it counts.
+    let export = Call::Http(
+        Method::GET,
+        "/v1/streams/{stream}/export?stream_seq=true",
+        Value::Null,
+    );
+    api.on("s-source").call(export).await.unwrap();
     let fork = Durable(
         Method::PUT,
         "",
@@ -205,8 +212,6 @@ async fn a_fork_must_fit_into_the_remaining_storage() {
         "",
     );
     durable(&api.on("first"), &fork).await.unwrap();
-    // It fits as long as the source is not flushed.
-    let _ = durable(&api.on("second"), &fork).await;
     durable(&api, &fork).await.refused("quota_exhausted");
     api.refuses(Call::GetStream, "stream_not_found").await;
 }

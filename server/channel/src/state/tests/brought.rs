@@ -87,3 +87,29 @@ fn a_stream_goes_on_elsewhere_with_what_no_segment_has() {
     let streamlets: Vec<_> = flush.frames.iter().map(|it| it.header.streamlet).collect();
     assert_eq!(streamlets, [StreamletId(4); 3]);
 }
+
+#[test]
+fn timestamps_go_on_from_the_records_that_came_along() {
+    let mut channel = Channel::new();
+    channel.acknowledged(one("a"));
+    let there = moved(&mut channel);
+    let assigned = there.state.streamlet(STREAM).expect("it is open").assigned();
+    assert_eq!(assigned, StreamPosition::new(1, NOW_MS));
+}
+
+#[test]
+fn an_input_that_came_along_is_not_denied_when_its_new_channel_ends() {
+    let mut channel = Channel::new();
+    let _first = channel.append_in(one("a"), numbered(1));
+    let slot = channel.write();
+    channel.durable(slot);
+    let mut there = moved(&mut channel);
+    let again = there.append_in(one("a"), numbered(1));
+    let new = there.append(one("b"));
+    there.state.stop();
+    there.carry_out();
+    assert_eq!(
+        (refusal(again), refusal(new)),
+        (Refusal::Unknown, Refusal::Stopped)
+    );
+}

@@ -479,3 +479,16 @@ fn a_flush_is_due_early_only_while_few_streams_wait() {
         );
     }
 }
+
+#[test]
+fn a_joined_batch_is_metered_as_all_its_appends() {
+    let mut channel = Channel::new();
+    let single = AppendBatch::from_proto(one("a")).unwrap();
+    let mut joined = single.clone();
+    joined.join([&single, &single].into_iter());
+    let _answer = channel.append_batch(joined, Source::Unary);
+    let slot = channel.write();
+    channel.durable(slot);
+    let metered = format!("{:?}", channel.state.appended());
+    assert!(metered.contains("batches: 3, bytes: 27"), "{metered}");
+}
