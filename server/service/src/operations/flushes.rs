@@ -10,6 +10,7 @@ use std::time::Duration;
 use millrace_api::id::{ChannelId, FlushSeq};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Client;
+use millrace_server_base::time_budget::TimeBudget;
 use tokio::time::Instant;
 
 use super::{Frontend, read_error};
@@ -27,7 +28,7 @@ pub(super) struct EarlyFlushes {
 }
 
 struct Account {
-    paid_at: Instant,
+    budget: TimeBudget,
     /// The channel's latest flush when the client last asked for another.
     asked_after: FlushSeq,
 }
@@ -36,19 +37,21 @@ impl EarlyFlushes {
     /// Counts a flush, if it is allowed.
     fn take(&mut self, key: (Client, ChannelId), latest: FlushSeq, now: Instant) -> bool {
         if self.accounts.len() > self.prune_above {
-            self.accounts.retain(|_, account| account.paid_at > now);
+            self.accounts
+                .retain(|_, account| account.budget.ready_at(Duration::ZERO, now) > now);
             self.prune_above = 2 * self.accounts.len();
         }
-        let paid_at = match self.accounts.get(&key) {
+        let mut budget = match self.accounts.get(&key) {
             Some(account) if account.asked_after == latest => return true,
-            account => account.map_or(now, |it| it.paid_at.max(now)) + INTERVAL,
+            account => account.map(|it| it.budget).unwrap_or_default(),
         };
-        let is_allowed = paid_at <= now + BURST * INTERVAL;
+        budget.charge(INTERVAL, now);
+        let is_allowed = budget.ready_at(BURST * INTERVAL, now) == now;
         if is_allowed {
             self.accounts.insert(
                 key,
                 Account {
-                    paid_at,
+                    budget,
                     asked_after: latest,
                 },
             );

@@ -267,8 +267,12 @@ impl AppendSession {
         };
         let received = Instant::now();
         let (mut pending, mut spans, mut cost) = (Vec::with_capacity(count), Vec::new(), Cost::default());
-        let joinable = joined::joinable(&inputs[..count]);
-        let joins = self.may_join && joinable > 1;
+        let joinable = if self.may_join {
+            joined::joinable(&inputs[..count])
+        } else {
+            0
+        };
+        let joins = joinable > 1;
         for SessionInput { batch, number } in &inputs[..if joins { joinable } else { count }] {
             pending.push(PendingAck {
                 shared: shared.clone(),
