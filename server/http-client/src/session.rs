@@ -92,6 +92,8 @@ pub struct Reader<'a> {
     session: Option<Messages>,
     /// If not, each batch takes a request.
     pub uses_sessions: bool,
+    /// The most records to ask of one session, which sends them before they are needed.
+    pub session_records_max: u64,
 }
 
 impl<'a> Reader<'a> {
@@ -101,6 +103,7 @@ impl<'a> Reader<'a> {
             rest: range,
             session: None,
             uses_sessions: true,
+            session_records_max: u64::MAX,
         }
     }
 
@@ -149,7 +152,11 @@ impl<'a> Reader<'a> {
         let (stream, Range { start, end }) = (self.stream, self.rest.clone());
         let session = match self.session.take() {
             Some(session) => session,
-            None => stream.session(stream.read_request(start, end - start).await?),
+            None => stream.session(
+                stream
+                    .read_request(start, self.session_records_max.min(end - start))
+                    .await?,
+            ),
         };
         let session = self.session.insert(session);
         let deadline = Instant::now() + super::TIMEOUT;

@@ -103,6 +103,7 @@ impl<'a> Source<'a> {
             source: self,
             next,
             end,
+            wanted: u64::MAX,
             range: None,
             live: None,
             backoff: Backoff::default(),
@@ -139,6 +140,8 @@ pub struct Cursor<'a> {
     source: &'a Source<'a>,
     next: SeqNum,
     end: Option<SeqNum>,
+    /// How many records the caller expects to take before `end`. It gets more if it goes on.
+    pub wanted: u64,
     range: Option<Reader<'a>>,
     live: Option<Messages>,
     backoff: Backoff,
@@ -175,6 +178,7 @@ impl Cursor<'_> {
                 .range
                 .get_or_insert_with(|| Reader::new(&stream.api, self.next..end));
             reader.uses_sessions = stream.uses_sessions;
+            reader.session_records_max = self.wanted;
             let had_session = reader.has_session();
             let batch = reader.next_batch().await?;
             // A session stays with its stream, but each new request looks up the name again.

@@ -168,7 +168,8 @@ async fn read(args: &ReadArgs) -> Result<()> {
     }
     let stream = StreamName::new(name).map_err(|error| Exit::Invalid.because(error))?;
     let stream = args.connection.stream(&StreamPath { basin, stream }).await?;
-    let tail = match stream.tail_by_reading().await {
+    let (tail, source) = tokio::join!(stream.tail_by_reading(), Source::new(&stream));
+    let tail = match tail {
         Err(failure)
             if failure.code == Some(ErrorCode::StreamNotFound) && stream.path.stream.contains('*') =>
         {
@@ -183,12 +184,21 @@ async fn read(args: &ReadArgs) -> Result<()> {
         }
         tail => tail?,
     };
-    let source = Source::new(&stream).await?;
+    let source = match source {
+        Ok(source) if source.tag().is_some() => source,
+        // The read may have created the stream.
+        _ => Source::new(&stream).await?,
+    };
     args.check_positions(tail)?;
-    let Range { start, end } = args.range(&source, args.last, tail).await?;
+    let Range { mut start, end } = args.range(&source, args.last, tail).await?;
     let mut printer = Printer::new(args);
     printer.expected =
         (args.last.is_some() || matches!(args.from, Some(Position::SeqNum(_)))).then_some(start);
+    // A follower's session has no limit, so it would send far more than `--count`.
+    if args.follow && printer.remaining() < end.saturating_sub(start) {
+        printer.print_range(&source, start, Some(end)).await?;
+        start = end;
+    }
     printer
         .print_range(&source, start, (!args.follow).then_some(end))
         .await?;
@@ -247,13 +257,18 @@ impl<'a> Printer<'a> {
         }
     }
 
+    fn remaining(&self) -> u64 {
+        self.args.count.map_or(u64::MAX, |count| count - self.printed)
+    }
+
     fn is_done(&self) -> bool {
-        self.args.count == Some(self.printed)
+        self.remaining() == 0
     }
 
     /// Without an `end`, it follows the stream.
     async fn print_range(&mut self, source: &Source<'_>, start: SeqNum, end: Option<SeqNum>) -> Result<()> {
         let mut cursor = source.cursor(start, end);
+        cursor.wanted = self.remaining();
         while !self.is_done()
             && let Some(records) = cursor.next().await?
         {

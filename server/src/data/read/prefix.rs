@@ -11,7 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
 use millrace_api::json::{Rfc3339, StreamInfo};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{StreamPosition, Timestamp};
@@ -115,7 +116,7 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
             });
             while listed.len() > 0 {
                 let group = next_group(&mut listed, &printer);
-                let read_ahead = join_all(group.iter().map(async |(info, checkpoint)| {
+                let read_ahead = async |info: &StreamInfo, checkpoint: &Checkpoint| {
                     if !checkpoint.may_read_ahead(info, args) {
                         return None;
                     }
@@ -123,9 +124,12 @@ pub async fn read(args: &ReadArgs) -> Result<()> {
                     // Many sessions at once would overrun a limit on reads, and take those of other clients.
                     stream.uses_sessions = false;
                     checkpoint.read_ahead(&stream, info, args).await
-                }));
-                let read_ahead = read_ahead.await;
-                for ((info, mut checkpoint), ahead) in group.into_iter().zip(read_ahead) {
+                };
+                let mut group =
+                    FuturesOrdered::from_iter(group.into_iter().map(async |(info, checkpoint)| {
+                        (read_ahead(&info, &checkpoint).await, info, checkpoint)
+                    }));
+                while let Some((ahead, info, mut checkpoint)) = group.next().await {
                     // A follower's next pass retries, so that a failing stream does not delay the others.
                     let stream = stream_of(&info, !args.follow)?;
                     refused = refused.or(checkpoint.visit(&stream, &info, ahead, &mut printer).await?);
@@ -167,7 +171,7 @@ fn next_group(
     printer: &Printer<'_>,
 ) -> Vec<(StreamInfo, Checkpoint)> {
     let (args, mut group, mut ahead) = (printer.args, Vec::new(), 0);
-    let mut wanted = args.count.map_or(u64::MAX, |count| count - printer.printed);
+    let mut wanted = printer.remaining();
     for (info, checkpoint) in listed {
         ahead += u64::from(checkpoint.may_read_ahead(&info, args));
         wanted = wanted.saturating_sub(checkpoint.unread_records(&info));

@@ -220,6 +220,25 @@ async fn records_survive_pipes_and_files() {
 }
 
 #[tokio::test]
+async fn a_read_asks_for_no_more_than_its_count() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell.ok("seq 100 | $M append $S").await;
+    for options in ["$S", "$S --follow"] {
+        let mut sessions = Vec::new();
+        let note = |request: &mut Request<Incoming>| {
+            sessions.extend(is_session(request).then(|| request.uri().query().unwrap().to_owned()));
+            true
+        };
+        let read = format!("read {options} --count 2");
+        assert_eq!(
+            shell.run_with_race(&read, note, "true", None).await.stdout,
+            "1\n2\n"
+        );
+        assert_eq!(sessions, ["seq_num=0&count=2"]);
+    }
+}
+
+#[tokio::test]
 async fn reads_start_and_stop_where_asked_and_hide_commands() {
     let (shell, _, _server) = Shell::start(&[]).await;
     let script = r#"
@@ -242,6 +261,9 @@ async fn reads_start_and_stop_where_asked_and_hide_commands() {
         ("--last 2", "cd"),
         ("--last 99", "bcd"),
         ("--count 2", "bc"),
+        ("--count 3", "bcd"),
+        ("--count 3 --follow", "bcd"),
+        ("--count 4 --follow", "bcd"),
         ("--follow", "bcd"),
         ("--follow --last 0", ""),
     ] {
