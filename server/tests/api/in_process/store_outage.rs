@@ -181,6 +181,25 @@ async fn strict_linger_bounds_the_chunks_of_a_light_load() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn on_a_bucket_a_steady_load_gets_one_chunk_per_linger_after_a_burst() {
+    let store = Arc::new(MemoryStore::new());
+    let node = Running::in_memory(with_store(store.clone(), &Faults::new(7)), |settings| {
+        settings.store = Some("memory://?shape=standard".into());
+    })
+    .await;
+    node.create(&stream("s")).await.unwrap();
+    futures::future::join_all((0..750).map(async |at| {
+        tokio::time::sleep(at * Duration::from_millis(20)).await;
+        append(&node, "one").await.unwrap();
+    }))
+    .await;
+    // 15 seconds and a burst of five, at 72 ms each.
+    let chunks = store.list("wal/", None, 1000).await.unwrap().len();
+    assert!((260..290).contains(&chunks), "{chunks}");
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_store_that_denies_deletes_shows_in_the_task_metrics_and_as_a_condition() {
     let faults = Faults::new(7);
     let env = with_store(Arc::new(MemoryStore::new()), &faults);
