@@ -740,6 +740,15 @@ paths:
                 wait: {type: integer, minimum: 0, default: 20, description: "Seconds to wait for work, of which 55 are used at most."}
                 lease_secs: {type: integer, minimum: 1, maximum: 3600, default: 30}
                 count: {type: integer, minimum: 1, default: 1000, description: The most records in the job. Those of a failed job are retried one at a time.}
+                ack:
+                  type: object
+                  description: >-
+                    Acknowledges the previous job in the same request. The claim then does not wait, so `wait` must be
+                    absent or 0. Both 200 and 204 confirm the acknowledgement. After an error, send it with `ack`.
+                  required: [lease, next]
+                  properties:
+                    lease: {type: string}
+                    next: {type: integer, format: int64}
       responses:
         "200":
           description: A job.

@@ -6,7 +6,6 @@ They speak their protocols directly, because a library would be the limit.
 import asyncio
 import json
 import socket
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,12 +26,13 @@ class Job:
     # Differs for every record.
     name: object
     body: bytes
-    ack: Callable[[], Awaitable[object]]
+    # What its acknowledgement needs.
+    receipt: Any
 
 
 @dataclass
 class Link:
-    """A connection with one request at a time."""
+    """A connection with one round trip at a time."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
@@ -42,6 +42,13 @@ class Link:
 
     async def claim(self) -> Job | None:
         """One record, or none after a second."""
+        raise NotImplementedError
+
+    async def ack(self, job: Job) -> None:
+        raise NotImplementedError
+
+    async def ack_and_claim(self, job: Job) -> Job | None:
+        """One round trip, which does not wait for work."""
         raise NotImplementedError
 
 
@@ -85,11 +92,20 @@ class MillraceLink(Link):
     async def append(self, stream: int) -> None:
         await self.post(f"s-{stream}/records", {"records": [{"body": BODY}]})
 
-    async def claim(self) -> Job | None:
-        if not (job := await self.post("jobs/claim", {"wait": 1, "count": 1})):
+    async def claim_with(self, options: dict[str, Any]) -> Job | None:
+        if not (job := await self.post("jobs/claim", {"count": 1, **options})):
             return None
         [record], ack = job["records"], {"lease": job["lease"], "next": job["next"]}
-        return Job((job["stream"], record["seq_num"]), record["body"].encode(), lambda: self.post("jobs/ack", ack))
+        return Job((job["stream"], record["seq_num"]), record["body"].encode(), ack)
+
+    async def claim(self) -> Job | None:
+        return await self.claim_with({"wait": 1})
+
+    async def ack(self, job: Job) -> None:
+        await self.post("jobs/ack", job.receipt)
+
+    async def ack_and_claim(self, job: Job) -> Job | None:
+        return await self.claim_with({"ack": job.receipt})
 
 
 class Millrace(QueueServer, nodes.Node):
@@ -117,12 +133,27 @@ class RedisLink(Link):
     async def append(self, stream: int) -> None:
         await self.call(b"XADD", b"jobs", b"*", b"d", RECORD)
 
-    async def claim(self) -> Job | None:
-        group = b"GROUP", b"all", b"%d" % id(self)
-        if not (found := await self.call(b"XREADGROUP", *group, *b"COUNT 1 BLOCK 1000 STREAMS jobs >".split())):
+    def read_group(self, *options: bytes) -> bytes:
+        return redis.command(b"XREADGROUP", b"GROUP", b"all", b"%d" % id(self), *options, *b"STREAMS jobs >".split())
+
+    async def job(self) -> Job | None:
+        if not (found := await self.reply()):
             return None
         [[_, [[name, [_, body]]]]] = found
-        return Job(name, body, lambda: self.call(b"XACK", b"jobs", b"all", name))
+        return Job(name, body, redis.command(b"XACK", b"jobs", b"all", name))
+
+    async def claim(self) -> Job | None:
+        self.writer.write(self.read_group(*b"COUNT 1 BLOCK 1000".split()))
+        return await self.job()
+
+    async def ack(self, job: Job) -> None:
+        self.writer.write(job.receipt)
+        await self.reply()
+
+    async def ack_and_claim(self, job: Job) -> Job | None:
+        self.writer.write(job.receipt + self.read_group(b"COUNT", b"1"))
+        await self.reply()
+        return await self.job()
 
 
 class Redis(QueueServer, redis.Redis):
@@ -134,22 +165,36 @@ class Redis(QueueServer, redis.Redis):
 
 
 class NatsLink(Link):
-    async def request(self, subject: bytes, body: bytes) -> tuple[bytes, bytes]:
-        """The word before the length, which is a job's reply subject, and the payload. A status has neither."""
-        self.writer.write(nats.publish(subject, b"inbox.%d" % id(self), body))
+    NEXT = b"$JS.API.CONSUMER.MSG.NEXT.JOBS.all"
+
+    def send(self, *requests: tuple[bytes, bytes]) -> None:
+        self.writer.write(b"".join(nats.publish(subject, b"inbox.%d" % id(self), body) for subject, body in requests))
+
+    async def receive(self) -> Job | None:
+        """`None` for a status or a confirmation."""
         while not (line := await self.reader.readuntil(b"\r\n")).startswith((b"MSG", b"HMSG")):
             self.writer.write(b"PONG\r\n" if line.startswith(b"PING") else b"")
         *_, reply, length = line.split()
         payload = await self.reader.readexactly(int(length) + 2)
-        return (reply, payload[:-2]) if line.startswith(b"MSG") else (b"", b"")
+        # The subject ends with the stream's and the consumer's sequence numbers, a time and a count.
+        return Job(reply.split(b".")[-4], payload[:-2], reply) if reply.startswith(b"$JS.ACK.") else None
 
     async def append(self, stream: int) -> None:
-        await self.request(b"jobs", RECORD)
+        self.send((b"jobs", RECORD))
+        await self.receive()
 
     async def claim(self) -> Job | None:
-        reply, body = await self.request(b"$JS.API.CONSUMER.MSG.NEXT.JOBS.all", b'{"batch":1,"expires":1000000000}')
-        # The subject ends with the stream's and the consumer's sequence numbers, a time and a count.
-        return Job(reply.split(b".")[-4], body, lambda: self.request(reply, b"+ACK")) if reply else None
+        self.send((self.NEXT, b'{"batch":1,"expires":1000000000}'))
+        return await self.receive()
+
+    async def ack(self, job: Job) -> None:
+        self.send((job.receipt, b"+ACK"))
+        await self.receive()
+
+    async def ack_and_claim(self, job: Job) -> Job | None:
+        self.send((job.receipt, b"+ACK"), (self.NEXT, b'{"batch":1,"no_wait":true}'))
+        first, second = await self.receive(), await self.receive()
+        return first or second
 
 
 class Nats(QueueServer, nats.Nats):

@@ -23,9 +23,10 @@ async def drain(server: QueueServer, port: int, workers: int, records: int) -> f
 
     async def work(link: Link) -> float:
         ended = 0.0
-        while job := await link.claim():
+        job = None
+        while job := job or await link.claim():
             names.append(job.name if job.body == RECORD else None)
-            await job.ack()
+            job = await link.ack_and_claim(job)
             ended = time.perf_counter()
         link.writer.close()
         return ended
@@ -52,7 +53,7 @@ async def time_jobs(server: QueueServer, port: int, count: int) -> tuple[list[fl
         delays.append(1000 * (time.perf_counter() - sent))
         await append
         sent = time.perf_counter()
-        await job.ack()
+        await worker.ack(job)
         acks.append(1000 * (time.perf_counter() - sent))
     writer.writer.close()
     worker.writer.close()

@@ -7,7 +7,9 @@ pub mod worker;
 
 use std::time::Duration;
 
-use millrace_api::grpc::{self, AckRequest, ClaimRequest, ExtendRequest, FailRequest};
+use millrace_api::grpc::{
+    self, AckRequest, ClaimAck, ClaimRequest, ClaimResponse, ExtendRequest, FailRequest,
+};
 use millrace_api::limits::{CLAIM_WAIT_DEFAULT, QUEUE_ERROR_LEN_MAX, attempt_timeout};
 
 pub use self::steer::{QueuePage, QueuedStream, StreamState};
@@ -108,6 +110,24 @@ pub struct Job {
     pub closed: bool,
 }
 
+impl Job {
+    fn of(reply: ClaimResponse) -> Result<Option<Self>, Error> {
+        if reply.lease.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            stream: reply.stream,
+            tag: reply.tag,
+            records: ReadBatch::decode(reply.batch)?.into_records(),
+            next: reply.next,
+            lease: reply.lease,
+            attempt: reply.attempt,
+            skipped: reply.skipped,
+            closed: reply.closed,
+        }))
+    }
+}
+
 impl Basin {
     /// Returns a handle to a queue. This makes no request. A queue is a stream of the basin, so [`Stream::delete`]
     /// deletes it.
@@ -190,6 +210,43 @@ impl Queue {
     /// `storage`, `bad_header` or `decryption_failed` if the leased stream cannot be read, which counts as its failure.
     pub async fn claim(&self, options: ClaimOptions) -> Result<Option<Job>, Error> {
         let wait = options.wait.unwrap_or(CLAIM_WAIT_DEFAULT).min(SERVER_WAIT_MAX);
+        Job::of(self.send_claim(options, wait, None).await?)
+    }
+
+    /// Like [`ack`](Self::ack) and then [`claim`](Self::claim), in one request. It never waits for work, so claim again
+    /// after `None`.
+    ///
+    /// # Errors
+    /// As for [`ack`](Self::ack), but any error leaves open whether the position is committed.
+    pub async fn ack_and_claim(
+        &self,
+        lease: &str,
+        next: SeqNum,
+        options: ClaimOptions,
+    ) -> Result<Option<Job>, Error> {
+        let ack = ClaimAck {
+            lease: lease.to_owned(),
+            next,
+        };
+        let reply = self.send_claim(options, Duration::ZERO, Some(ack)).await?;
+        // A node of the previous release ignores the field.
+        if !reply.acked {
+            self.ack(lease, next).await?;
+        }
+        Job::of(reply)
+    }
+
+    async fn send_claim(
+        &self,
+        options: ClaimOptions,
+        wait: Duration,
+        ack: Option<ClaimAck>,
+    ) -> Result<ClaimResponse, Error> {
+        // A job that was canceled on its way would stall its stream, so it gets as long as that of a default claim.
+        let (safety, patience) = match ack {
+            Some(_) => (Safety::Idempotent, CLAIM_WAIT_DEFAULT),
+            None => (Safety::Read, wait),
+        };
         let (basin, queue) = self.names();
         let message = ClaimRequest {
             basin,
@@ -197,30 +254,15 @@ impl Queue {
             wait_ms: Some(wait.as_millis() as u64),
             lease_secs: options.lease.map(whole_secs),
             count: options.count,
+            ack,
         };
         let call = |channel, request| async move {
             rpc::queue(channel)
                 .claim(self.stream.with_metadata(request))
                 .await
         };
-        let limit = self.stream.shared().request_timeout + wait;
-        let reply = self
-            .stream
-            .call_within(limit, Safety::Read, message, call)
-            .await?;
-        if reply.lease.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(Job {
-            stream: reply.stream,
-            tag: reply.tag,
-            records: ReadBatch::decode(reply.batch)?.into_records(),
-            next: reply.next,
-            lease: reply.lease,
-            attempt: reply.attempt,
-            skipped: reply.skipped,
-            closed: reply.closed,
-        }))
+        let limit = self.stream.shared().request_timeout + patience;
+        self.stream.call_within(limit, safety, message, call).await
     }
 
     /// Commits `next` as the stream's position, and ends the lease. That is usually [`Job::next`], but it can be anywhere

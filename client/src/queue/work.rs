@@ -121,8 +121,10 @@ impl Queue {
         let (queue, stop, handler) = (self, stop.shared(), &handler);
         let pool = &Pool { queue, options, stop };
         let slots = (0..options.concurrency).map(|_| async move {
-            while let Some(job) = worker::next_job(pool).await? {
-                pool.run(job, handler).await;
+            while let Some(mut job) = worker::next_job(pool).await? {
+                while let Some(next) = pool.run(job, handler).await {
+                    job = next;
+                }
             }
             Ok::<_, Error>(())
         });
@@ -139,7 +141,16 @@ struct Pool<'a, S> {
 }
 
 impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
-    async fn run<F, E>(&self, job: Job, handler: &impl Fn(Job) -> F)
+    fn claim_options(&self) -> ClaimOptions {
+        ClaimOptions {
+            wait: None,
+            lease: Some(self.options.lease),
+            count: self.options.count,
+        }
+    }
+
+    /// Returns the next job, if one has come with the acknowledgement.
+    async fn run<F, E>(&self, job: Job, handler: &impl Fn(Job) -> F) -> Option<Job>
     where
         F: Future<Output = Result<(), E>>,
         E: Display,
@@ -175,23 +186,27 @@ impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
         let mut held = HeldLease::new(self, &lease);
         let result = match held.keep_during(handled).await {
             Ok(result) => result,
-            Err(error) => return tracing::warn!(stream, error, "lost the lease; canceled the handler"),
+            Err(error) => {
+                tracing::warn!(stream, error, "lost the lease; canceled the handler");
+                return None;
+            }
         };
-        let request = match &result {
-            Ok(()) => LeaseRequest::Ack { next },
+        let (reported, next_job) = match &result {
+            Ok(()) => held.ack_and_claim(next).await,
             Err((summary, error)) => {
                 tracing::warn!(stream, error, "the handler failed");
                 let error = if options.store_errors { error } else { *summary };
-                LeaseRequest::Fail { error }
+                (held.report(LeaseRequest::Fail { error }).await, None)
             }
         };
-        if let Err(error) = held.report(request).await {
+        if let Err(error) = reported {
             tracing::warn!(
                 stream,
                 error,
                 "could not confirm a job's result; it may be delivered again"
             );
         }
+        next_job
     }
 }
 
@@ -210,16 +225,15 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
     }
 
     async fn claim(&self) -> Result<Option<Job>, Error> {
-        let options = ClaimOptions {
-            wait: None,
-            lease: Some(self.options.lease),
-            count: self.options.count,
-        };
-        self.queue.claim(options).await.inspect_err(|error| {
+        self.queue.claim(self.claim_options()).await.inspect_err(|error| {
             if is_temporary(error) {
                 tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
             }
         })
+    }
+
+    async fn ack_and_claim(&self, lease: &str, next: u64) -> Result<Option<Job>, Error> {
+        self.queue.ack_and_claim(lease, next, self.claim_options()).await
     }
 
     async fn send(&self, lease: &str, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {

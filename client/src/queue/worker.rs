@@ -2,6 +2,7 @@
 //!
 //! [`Queue::work`](crate::Queue::work) and `millrace work` share it. It is not part of this crate's API.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -36,6 +37,9 @@ pub trait Worker {
 
     /// `None` if no job comes in time.
     async fn claim(&self) -> Result<Option<Self::Job>, Self::Error>;
+
+    /// One request that does not wait for work. On `Ok`, the acknowledgement is committed.
+    async fn ack_and_claim(&self, lease: &Self::Lease, next: u64) -> Result<Option<Self::Job>, Self::Error>;
 
     /// Fails with a temporary error if an attempt takes longer than `limit`.
     async fn send(
@@ -119,6 +123,36 @@ impl<'a, W: Worker> HeldLease<'a, W> {
         let duration = self.worker.lease_duration();
         let deadline = timeout(duration.max(REPORT_PATIENCE), stopped_for(self.worker, duration));
         self.send(result, deadline).await.map(drop)
+    }
+
+    /// Acknowledges the job as [`report`](Self::report) does, and returns another if one is ready.
+    ///
+    /// If the combined request fails or is slow, the acknowledgement is also sent alone. A slow one is not canceled,
+    /// because its job may be on the way.
+    pub async fn ack_and_claim(self, next: u64) -> (Result<(), String>, Option<W::Job>) {
+        let (worker, lease, patience) = (self.worker, self.lease, self.limit.current);
+        let mut alone = pin!(self.report(LeaseRequest::Ack { next }));
+        if worker.stopped().now_or_never().is_some() {
+            return (alone.await, None);
+        }
+        let mut both = pin!(timeout(
+            worker.lease_duration(),
+            worker.ack_and_claim(lease, next)
+        ));
+        let (answer, failure) = tokio::select! {
+            biased;
+            answer = &mut both => (answer, None),
+            result = sleep(patience).then(|()| alone.as_mut()) => match result {
+                // The lease has ended, so the other request gets no job.
+                Ok(()) => return (Ok(()), None),
+                Err(why) => (both.await, Some(why)),
+            },
+        };
+        match (answer, failure) {
+            (Ok(Ok(job)), _) => (Ok(()), job),
+            (_, Some(why)) => (Err(why), None),
+            (_, None) => (alone.await, None),
+        }
     }
 
     /// Retries until the deadline. Returns when the successful attempt was sent.

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use millrace_client::{Basin, Batch, ClaimOptions, Error, FencingToken, Queue, Stream, StreamConfig};
+use millrace_client::{Basin, Batch, ClaimOptions, Error, FencingToken, Job, Queue, Stream, StreamConfig};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -20,6 +20,9 @@ const WRITERS: u64 = 3;
 const WORKERS: u64 = 3;
 const REPLACED: u64 = 3;
 const LEASE: Duration = Duration::from_secs(1);
+
+/// A job that is handled up to this position, and will be acknowledged with the next claim.
+type Handled = (Job, u64);
 
 impl Queues {
     /// The clients run until the result is dropped. `basins` is the basin through each node.
@@ -112,6 +115,7 @@ impl Queues {
 
     async fn work(self: Rc<Self>, number: usize, worker: u64, basins: Vec<Basin>, world: World) {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (100 * (number as u64 + 1) + worker));
+        let mut handled = None;
         loop {
             // During the faults, one pool uses only the last node. Its claims are then often under way when that is cut off.
             let is_together = number as u64 == self.seed % 2 && !self.faults_are_over.get();
@@ -121,16 +125,24 @@ impl Queues {
                 worker as usize % basins.len()
             };
             let queue = basins[node].queue(NAMES[number]).expect("a valid name");
-            if !self.exist.get() || self.turn(number, &queue, &mut rng, &world).await.is_err() {
+            let combined = (worker == 0).then_some(&mut handled);
+            if !self.exist.get()
+                || self
+                    .turn(number, &queue, combined, &mut rng, &world)
+                    .await
+                    .is_err()
+            {
                 sleep(RETRY_PAUSE).await;
             }
         }
     }
 
+    /// With `combined`, the worker's claims carry its acknowledgements.
     async fn turn(
         &self,
         number: usize,
         queue: &Queue,
+        mut combined: Option<&mut Option<Handled>>,
         rng: &mut SmallRng,
         world: &World,
     ) -> Result<(), Error> {
@@ -145,7 +157,16 @@ impl Queues {
         // A node checks a short lease again during a slow read, which would hide a read of the wrong stream.
         let lease = if behavior < 8 { LEASE } else { 4 * LEASE };
         let (options, asked) = (ClaimOptions::default().lease(lease).wait(LEASE), trace::now());
-        let Some(job) = queue.claim(options.count(rng.random_range(1..8))).await? else {
+        let options = options.count(rng.random_range(1..8));
+        let claimed = match combined.as_mut().and_then(|it| it.take()) {
+            Some((job, next)) => {
+                let claimed = queue.ack_and_claim(&job.lease, next, options).await?;
+                report(history.borrow_mut().acked(&job, next, asked, trace::now()));
+                claimed
+            }
+            None => queue.claim(options).await?,
+        };
+        let Some(job) = claimed else {
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         };
@@ -175,6 +196,10 @@ impl Queues {
         }
         let sent = trace::now();
         history.borrow_mut().acking(&job, next, sent);
+        if let Some(handled) = combined {
+            *handled = Some((job, next));
+            return Ok(());
+        }
         queue.ack(&job.lease, next).await?;
         report(history.borrow_mut().acked(&job, next, sent, trace::now()));
         Ok(())

@@ -20,10 +20,21 @@ use millrace_server_base::rpc::framing::{HEAD_LEN, message_len};
 use tokio::sync::oneshot;
 
 pub(super) const LEASE: HeaderName = HeaderName::from_static("millrace-lease");
+const ACKED: HeaderName = HeaderName::from_static("millrace-acked");
 
 pub(crate) fn name_lease(response: &mut Response, lease: Lease) {
     let text = HeaderValue::try_from(lease.to_string()).expect("a lease is ASCII");
     response.headers_mut().insert(LEASE, text);
+}
+
+/// The owner's response to the return of a lease. If the claim carried an acknowledgement, that stays committed.
+pub(crate) fn returned(mut no_job: Response, has_ack: bool) -> Response {
+    if has_ack {
+        no_job
+            .headers_mut()
+            .insert(ACKED, HeaderValue::from_static("true"));
+    }
+    no_job
 }
 
 /// `None` unless the response is a job.
@@ -50,10 +61,10 @@ pub(super) async fn pass_on(
                     give_back.await;
                 }
             }
-            None => drop(client.send(Err(undelivered(give_back.await)))),
+            None => drop(client.send(undelivered(give_back.await))),
         }
     });
-    answer.await.unwrap_or_else(|_| Err(undelivered(None)))
+    answer.await.unwrap_or_else(|_| undelivered(None))
 }
 
 /// Reads a job into the client's share of memory. `None` if it does not fit, or does not arrive whole.
@@ -96,14 +107,17 @@ async fn receive(share: Account, job: Response) -> Option<Response> {
     Some(Response::from_parts(parts, Body::new(body)))
 }
 
-/// The error for a job that could not be passed on. `answer` is the owner's response to the return of its lease.
-fn undelivered(answer: Option<Response>) -> ServiceError {
+/// The result for a job that could not be passed on. `answer` is the owner's response to the return of its lease.
+fn undelivered(answer: Option<Response>) -> Result<Response, ServiceError> {
     let why = "the job did not arrive whole, or this client's share of the memory for responses is full";
-    if answer.is_some_and(|it| it.status().is_success() && !has_grpc_error(it.headers())) {
-        super::not_applied(why.into())
-    } else {
+    let Some(mut no_job) = answer.filter(|it| it.status().is_success() && !has_grpc_error(it.headers()))
+    else {
         let message = format!("{why}; its stream may have to wait until the lease expires");
-        ServiceError::new(ErrorCode::Unavailable, message)
+        return Err(ServiceError::new(ErrorCode::Unavailable, message));
+    };
+    match no_job.headers_mut().remove(ACKED) {
+        Some(_) => Ok(no_job),
+        None => Err(super::not_applied(why.into())),
     }
 }
 
@@ -179,10 +193,16 @@ mod tests {
         let answer = |status: u16, headers| {
             let mut response = Response::builder().status(status).body(Body::empty()).unwrap();
             *response.headers_mut() = headers;
-            undelivered(Some(response)).may_have_happened()
+            undelivered(Some(response)).unwrap_err().may_have_happened()
         };
         assert!(!answer(204, HeaderMap::new()) && !answer(200, grpc_status("0")));
         assert!(answer(503, HeaderMap::new()) && answer(200, grpc_status("14")));
-        assert!(undelivered(None).may_have_happened());
+        assert!(undelivered(None).unwrap_err().may_have_happened());
+    }
+
+    #[test]
+    fn an_acknowledgement_is_confirmed_although_the_next_job_went_back() {
+        let answer = |has_ack| undelivered(Some(returned(Response::default(), has_ack)));
+        assert!(answer(true).unwrap().headers().is_empty() && answer(false).is_err());
     }
 }

@@ -21,7 +21,7 @@ use tonic::Status;
 use super::stream::small;
 use super::{SEEK_LEN_MAX, gate, names};
 use crate::forward::Envelope;
-use crate::forward::claim::name_lease;
+use crate::forward::claim::{name_lease, returned};
 
 type Reply = Result<Response, Refusal>;
 
@@ -42,9 +42,14 @@ async fn claim(mut request: Request) -> Reply {
     let envelope = request.extensions_mut().remove::<Envelope>();
     let request: ClaimRequest = small(request).await?;
     let (basin, queue) = (names::basin(&request.basin)?, names::stream(&request.queue)?);
+    let ack = request.ack.map(|it| parse_ack(&it.lease, it.next)).transpose()?;
+    let no_job = ClaimResponse {
+        acked: ack.is_some(),
+        ..ClaimResponse::default()
+    };
     if let Some(lease) = envelope.as_ref().and_then(|it| it.returned_lease) {
         access.release(&basin, &queue, lease).await?;
-        return Ok(reply::message(&ClaimResponse::default()));
+        return Ok(returned(reply::message(&no_job), no_job.acked));
     }
     let options = ClaimOptions {
         wait: request.wait_ms.map(Duration::from_millis),
@@ -52,6 +57,7 @@ async fn claim(mut request: Request) -> Reply {
         count: request.count,
         rendering: Rendering::Protobuf,
         requires_text: false,
+        ack,
     };
     let Some(Job {
         claimed,
@@ -59,7 +65,7 @@ async fn claim(mut request: Request) -> Reply {
         mut memory,
     }) = access.claim(&basin, &queue, options).await?
     else {
-        return Ok(reply::message(&ClaimResponse::default()));
+        return Ok(reply::message(&no_job));
     };
     let fields = ClaimResponse {
         stream: claimed.stream.to_string(),
@@ -69,7 +75,7 @@ async fn claim(mut request: Request) -> Reply {
         attempt: claimed.attempt,
         skipped: claimed.skipped,
         closed: claimed.closed,
-        ..ClaimResponse::default()
+        ..no_job
     };
     // Both messages have their batch in field 1, so the records follow the other fields without a copy.
     let (batch, mut head) = (ReadResponse::new(parts, None), BytesMut::new());
@@ -92,10 +98,7 @@ async fn ack(mut request: Request) -> Reply {
         lease,
         next,
     } = small(request).await?;
-    let request = json::AckRequest {
-        lease: parse_lease(&lease)?,
-        next,
-    };
+    let request = parse_ack(&lease, next)?;
     access
         .ack(&names::basin(&basin)?, &names::stream(&queue)?, request)
         .await?;
@@ -195,6 +198,10 @@ async fn list(mut request: Request) -> Reply {
         streams: streams.collect(),
         next_start_after: page.next_start_after,
     }))
+}
+
+fn parse_ack(lease: &str, next: u64) -> Result<json::AckRequest, ServiceError> {
+    parse_lease(lease).map(|lease| json::AckRequest { lease, next })
 }
 
 fn parse_lease(text: &str) -> Result<Lease, ServiceError> {

@@ -14,7 +14,7 @@ use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{Call, headers};
 use crate::forward::Envelope;
-use crate::forward::claim::name_lease;
+use crate::forward::claim::{name_lease, returned};
 use crate::web::body::{optional_json, required_json};
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
@@ -33,7 +33,10 @@ pub(super) async fn claim(
     let request: ClaimRequest = optional_json(&budget, &headers, body).await?.unwrap_or_default();
     if let Some(lease) = envelope.as_ref().and_then(|it| it.returned_lease) {
         call.access.release(&basin, &queue, lease).await?;
-        return Ok(reply::empty(StatusCode::NO_CONTENT));
+        return Ok(returned(
+            reply::empty(StatusCode::NO_CONTENT),
+            request.ack.is_some(),
+        ));
     }
     let options = ClaimOptions {
         wait: request.wait.map(|secs| Duration::from_secs(secs.into())),
@@ -41,6 +44,7 @@ pub(super) async fn claim(
         count: request.count,
         rendering: Rendering::Json,
         requires_text: format == Format::Raw,
+        ack: request.ack,
     };
     let Some(Job {
         claimed,

@@ -1,7 +1,5 @@
 //! Queues. Every request needs `read` on the queue and on its whole prefix.
 
-use std::time::Duration;
-
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
@@ -69,10 +67,8 @@ impl Access {
     ) -> Result<Option<Job>, ServiceError> {
         let (queue, whole) = self.enter_queue(Operation::Append, basin, name).await?;
         let limits = &self.frontend.limits;
-        let _session = match options.wait {
-            Some(Duration::ZERO) => None,
-            _ => Some(limits.session(self.ctx.caller.lineage(), basin, &whole)?),
-        };
+        let session = || limits.session(self.ctx.caller.lineage(), basin, &whole);
+        let _session = options.may_wait().then(session).transpose()?;
         self.ctx.exchange.may_wait();
         tokio::select! {
             biased;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{Claimed, Lease, first_binary_record};
+use millrace_api::json::{AckRequest, Claimed, Lease, first_binary_record};
 use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
@@ -32,9 +32,15 @@ pub struct ClaimOptions {
     pub rendering: Rendering,
     /// The response can carry only UTF-8. Any other record fails its stream, so that no worker acknowledges an altered one.
     pub requires_text: bool,
+    /// Is committed first. The claim then does not wait.
+    pub ack: Option<AckRequest>,
 }
 
 impl ClaimOptions {
+    pub fn may_wait(self) -> bool {
+        self.ack.is_none() && self.wait != Some(Duration::ZERO)
+    }
+
     fn job_len(self) -> u32 {
         self.count.unwrap_or(u32::MAX).min(BATCH_RECORDS_MAX as u32)
     }
@@ -57,11 +63,12 @@ impl Queue<'_> {
         if options.count == Some(0) {
             return Err(ServiceError::invalid("count must be at least 1 (got 0)"));
         }
+        if let Some(ack) = options.ack {
+            return self.ack_and_claim(ack, lease_ms, options).await;
+        }
         let deadline = Instant::now() + options.wait.unwrap_or(CLAIM_WAIT_DEFAULT).min(UNARY_WAIT_MAX);
         loop {
-            self.limited(&self.record.name)
-                .map_or(Ok(()), |it| it.may_read())?;
-            self.take_batch()?;
+            self.admit_claim()?;
             let is_last = Instant::now() >= deadline + OVERTIME;
             let Some(grant) = self.lease(lease_ms, options.job_len(), deadline).await? else {
                 return Ok(None);
@@ -73,13 +80,44 @@ impl Queue<'_> {
         }
     }
 
-    async fn lease(
+    /// Proposes both together, so that they share an entry. Only the acknowledgement can fail: the worker must learn that
+    /// it is committed, and its next claim meets any lasting error again.
+    async fn ack_and_claim(
         &self,
+        AckRequest { lease, next }: AckRequest,
         lease_ms: u64,
-        job_len: u32,
-        deadline: Instant,
-    ) -> Result<Option<Grant>, ServiceError> {
-        let claim = || QueueChange::Claim {
+        options: ClaimOptions,
+    ) -> Result<Option<Job>, ServiceError> {
+        if options.wait.is_some_and(|wait| !wait.is_zero()) {
+            return Err(ServiceError::invalid(
+                "a claim with `ack` does not wait; leave out the wait, and claim again if no job comes",
+            ));
+        }
+        let ack = self.acknowledgement(lease, next).await?;
+        let claim = async {
+            self.admit_claim()?;
+            self.change(self.new_claim(lease_ms, options.job_len())).await
+        };
+        let (acked, claimed) = tokio::join!(biased; self.with_lease(ack), claim);
+        acked?;
+        let job = match claimed.map(Answer::into_grant) {
+            Ok(Some(grant)) => self.deliver(grant, lease_ms, options, false).await,
+            other => other.map(|_| None),
+        };
+        Ok(job.unwrap_or_else(|error| {
+            tracing::debug!(%error, "failed to claim a stream after an acknowledgement");
+            None
+        }))
+    }
+
+    fn admit_claim(&self) -> Result<(), ServiceError> {
+        self.limited(&self.record.name)
+            .map_or(Ok(()), |it| it.may_read())?;
+        self.take_batch()
+    }
+
+    fn new_claim(&self, lease_ms: u64, job_len: u32) -> QueueChange {
+        QueueChange::Claim {
             nonce: self.frontend.env.random_u128() as u64,
             lease_ms,
             job_len: if self.has(Feature::QueueJobEnds) {
@@ -87,7 +125,16 @@ impl Queue<'_> {
             } else {
                 0
             },
-        };
+        }
+    }
+
+    async fn lease(
+        &self,
+        lease_ms: u64,
+        job_len: u32,
+        deadline: Instant,
+    ) -> Result<Option<Grant>, ServiceError> {
+        let claim = || self.new_claim(lease_ms, job_len);
         let waits = Instant::now() < deadline;
         if waits {
             tokio::select! {

@@ -89,10 +89,14 @@ impl<'a> Queue<'a> {
     /// On `Ok`, the position is durable and the lease has ended. Without progress it is a failure, or the job would
     /// return at once, for ever.
     pub async fn ack(&self, lease: Lease, next: SeqNum) -> Result<(), ServiceError> {
+        self.with_lease(self.acknowledgement(lease, next).await?).await
+    }
+
+    async fn acknowledgement(&self, lease: Lease, next: SeqNum) -> Result<QueueChange, ServiceError> {
         let row = self.leased_row(lease).await?;
         let position = row.next;
         if next == position && !planted(Bug::QueueStalledAckIsFree) {
-            return self.fail(lease, NO_PROGRESS).await;
+            return self.failure_of(lease, &row, NO_PROGRESS).await;
         }
         if next < position {
             let why = format!(
@@ -116,7 +120,7 @@ impl<'a> Queue<'a> {
         } else {
             self.tail_if_near(&stream, next.max(row.retry_end)).await
         };
-        self.with_lease(QueueChange::Ack { lease, next, tail }).await
+        Ok(QueueChange::Ack { lease, next, tail })
     }
 
     pub async fn extend(&self, lease: Lease, lease_secs: Option<u32>) -> Result<(), ServiceError> {
@@ -133,11 +137,20 @@ impl<'a> Queue<'a> {
 
     pub async fn fail(&self, lease: Lease, error: &str) -> Result<(), ServiceError> {
         let row = self.leased_row(lease).await?;
+        self.with_lease(self.failure_of(lease, &row, error).await?).await
+    }
+
+    async fn failure_of(
+        &self,
+        lease: Lease,
+        row: &QueueRow,
+        error: &str,
+    ) -> Result<QueueChange, ServiceError> {
         let tail = match self.frontend.metadata.stream(lease.stream)? {
             Some(stream) => self.tail_if_near(&stream, row.job_end()).await,
             None => None,
         };
-        self.with_lease(failure(lease, error, tail)).await
+        Ok(failure(lease, error, tail))
     }
 
     /// Ends the lease of a job that has not reached its worker, without counting an attempt.

@@ -53,6 +53,11 @@ impl Backlog {
         self.allowed.add_permits(more);
     }
 
+    /// Whether jobs are so small that every slot may claim at the same time.
+    pub fn has_small_jobs(&self) -> bool {
+        self.extra_max * self.job_bytes.get() <= BYTES_MAX
+    }
+
     /// Resolves when an extra claim may be sent. Report its end with [`Self::extra_ended`]. Cancel safe.
     pub async fn extra_claim(&self) {
         let permit = self.allowed.acquire().await;
@@ -88,6 +93,7 @@ mod tests {
             let (backlog, sent) = (Backlog::new(5, LEASE), Instant::now());
             (0..jobs).for_each(|_| backlog.found_job(bytes, sent, sent + Duration::from_secs(secs)));
             assert_eq!(claims(&backlog), expected, "{jobs} {bytes} {secs}");
+            assert_eq!(backlog.has_small_jobs(), bytes == 10);
         }
     }
 

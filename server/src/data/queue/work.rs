@@ -109,6 +109,8 @@ fn lease_secs(text: &str) -> anyhow::Result<u32> {
     Ok(secs as u32)
 }
 
+type Job = (Claimed, ReadBatch);
+
 struct Worker {
     args: WorkArgs,
     queue: Stream,
@@ -197,21 +199,16 @@ async fn output_closed() {
 
 impl Worker {
     async fn work(&self, programs: &Programs) -> Result<()> {
-        while let Some((job, batch)) = self.next_job().await? {
-            if job.skipped > 0 {
-                let records = count_of_records(job.skipped);
-                warn(
-                    &job,
-                    &format!("skipped {records} that a trim or the retention had already removed"),
-                );
+        while let Some(mut job) = self.next_job().await? {
+            while let Some(next) = self.handle(programs, job).await? {
+                job = next;
             }
-            self.handle(programs, &job, &lines(&job, batch)?).await?;
         }
         Ok(())
     }
 
     /// `None` once the worker stops.
-    async fn next_job(&self) -> Result<Option<(Claimed, ReadBatch)>> {
+    async fn next_job(&self) -> Result<Option<Job>> {
         let _turn = loop {
             tokio::select! {
                 biased;
@@ -239,7 +236,7 @@ impl Worker {
     }
 
     /// It reports no error: the claims that wait meet the same one.
-    async fn claim_at_once(&self) -> Option<(Claimed, ReadBatch)> {
+    async fn claim_at_once(&self) -> Option<Job> {
         log::wait_for_room(|| self.stop.is_cancelled()).await;
         if self.stop.is_cancelled() {
             return None;
@@ -251,19 +248,24 @@ impl Worker {
         }
     }
 
-    async fn claim_within(&self, wait: Option<u32>) -> Result<Option<(Claimed, ReadBatch)>, Error> {
+    async fn send_claim(&self, wait: Option<u32>, ack: Option<AckRequest>) -> Result<Option<Job>, Error> {
         let request = ClaimRequest {
             wait,
             lease_secs: Some(self.args.lease),
             count: Some(self.args.count),
+            ack,
         };
         let sent = Instant::now();
-        match self.queue.api.claim(request).await {
-            Ok(Some(job)) => {
-                let bytes = job.1.records.iter().map(encoded_len).sum();
-                self.backlog.found_job(bytes, sent, Instant::now());
-                Ok(Some(job))
-            }
+        let job = self.queue.api.claim(request).await?;
+        if let Some((_, batch)) = &job {
+            let bytes = batch.records.iter().map(encoded_len).sum();
+            self.backlog.found_job(bytes, sent, Instant::now());
+        }
+        Ok(job)
+    }
+
+    async fn claim_within(&self, wait: Option<u32>) -> Result<Option<Job>, Error> {
+        match self.send_claim(wait, None).await {
             Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
                 note(&format!("millrace: warning: {}", Failure::from(error)));
                 Ok(None)
@@ -272,8 +274,17 @@ impl Worker {
         }
     }
 
-    /// Fails only if the program cannot be started for any job.
-    async fn handle(&self, programs: &Programs, job: &Claimed, input: &str) -> Result<()> {
+    /// Returns the next job, if one has come with the acknowledgement. Fails only if the program cannot be started for
+    /// any job.
+    async fn handle(&self, programs: &Programs, (job, batch): Job) -> Result<Option<Job>> {
+        if job.skipped > 0 {
+            let records = count_of_records(job.skipped);
+            warn(
+                &job,
+                &format!("skipped {records} that a trim or the retention had already removed"),
+            );
+        }
+        let (job, input) = (&job, &lines(&job, batch)?);
         let mut lease = HeldLease::new(self, &job.lease);
         let mut program = match programs.start(&self.args.program, &self.args.queue.basin, job) {
             Ok(program) => program,
@@ -286,7 +297,7 @@ impl Worker {
                 } else if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) {
                     Err(Exit::Invalid.because(why))
                 } else {
-                    Ok(())
+                    Ok(None)
                 };
             }
         };
@@ -300,6 +311,11 @@ impl Worker {
             result
         };
         match lease.keep_during(run).await {
+            Ok(Ok(())) if self.backlog.has_small_jobs() && log::has_room() => {
+                let (reported, next) = lease.ack_and_claim(job.next).await;
+                warn_if_unconfirmed(job, reported);
+                return Ok(next);
+            }
             Ok(result) => self.report(job, lease, result).await,
             Err(error) => {
                 program.stop().await;
@@ -311,7 +327,7 @@ impl Worker {
         }
         // While standard output is not being read, further jobs would only time out.
         tokio::select! { () = program.flush() => {}, () = worker::stopped_for(self, GRACE) => {} }
-        Ok(())
+        Ok(None)
     }
 
     async fn report(&self, job: &Claimed, lease: HeldLease<'_, Self>, result: Result<(), JobError>) {
@@ -324,12 +340,16 @@ impl Worker {
             Some(error) => LeaseRequest::Fail { error },
             None => LeaseRequest::Ack { next: job.next },
         };
-        if let Err(error) = lease.report(request).await {
-            warn(
-                job,
-                &format!("could not confirm the result, so the job may run again: {error}"),
-            );
-        }
+        warn_if_unconfirmed(job, lease.report(request).await);
+    }
+}
+
+fn warn_if_unconfirmed(job: &Claimed, reported: Result<(), String>) {
+    if let Err(error) = reported {
+        warn(
+            job,
+            &format!("could not confirm the result, so the job may run again: {error}"),
+        );
     }
 }
 
@@ -343,7 +363,7 @@ fn encoded_len(record: &json::SequencedRecord) -> usize {
 }
 
 impl worker::Worker for Worker {
-    type Job = (Claimed, ReadBatch);
+    type Job = Job;
     type Lease = Lease;
     type Error = Error;
     type Backoff = Backoff;
@@ -358,6 +378,10 @@ impl worker::Worker for Worker {
 
     async fn claim(&self) -> Result<Option<Self::Job>, Error> {
         self.claim_within(None).await
+    }
+
+    async fn ack_and_claim(&self, &lease: &Lease, next: u64) -> Result<Option<Job>, Error> {
+        self.send_claim(None, Some(AckRequest { lease, next })).await
     }
 
     async fn send(&self, &lease: &Lease, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {

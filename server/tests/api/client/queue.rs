@@ -185,6 +185,46 @@ async fn work_with_one_hung_response(is_ack: bool) {
     node.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_worker_takes_one_round_trip_per_job_and_loses_no_job_to_a_slow_response() {
+    static DELAY_MS: AtomicU64 = AtomicU64::new(0);
+    // The second is longer than an attempt of an acknowledgement, or another request, may take.
+    for delay_ms in [100, 7000] {
+        DELAY_MS.store(0, SeqCst);
+        let node = Running::in_memory(env(), |_| {}).await;
+        let builder = delaying_responses(&node, || Duration::from_millis(DELAY_MS.load(SeqCst)));
+        let builder = builder.request_timeout(Duration::from_secs(5));
+        let (_, queue) = queue_through(&builder.build().unwrap(), &["x1", "x2", "x3"]).await;
+        let (stop, starts) = (CancellationToken::new(), RefCell::new(Vec::new()));
+        let working = queue.work_until(stop.cancelled(), WorkOptions::default(), async |job| {
+            starts.borrow_mut().push(Instant::now());
+            DELAY_MS.store(delay_ms, SeqCst);
+            if job.stream == "x3" {
+                DELAY_MS.store(0, SeqCst);
+                stop.cancel();
+            }
+            Ok::<_, Error>(())
+        });
+        working.await.unwrap();
+        let starts = starts.take();
+        assert_eq!(starts.len(), 3);
+        assert!(
+            starts[2] - starts[0] < Duration::from_millis(3 * delay_ms),
+            "{starts:?}"
+        );
+        assert!(
+            queue
+                .list(None, "")
+                .await
+                .unwrap()
+                .streams
+                .iter()
+                .all(|it| it.next == 1)
+        );
+        node.stop().await;
+    }
+}
+
 #[tokio::test]
 async fn a_stop_still_handles_a_job_that_is_on_its_way() {
     // A slow machine may exceed the grace period.

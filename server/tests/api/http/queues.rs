@@ -115,6 +115,49 @@ async fn records_are_delivered_in_order_without_a_flush() {
     assert_eq!(listed(&api, "").await["streams"], json!([stream]));
 }
 
+async fn claim_after(api: &Api, job: &Value, mut options: Value) -> Reply {
+    options["ack"] = json!({"lease": job["lease"], "next": job["next"]});
+    api.post("/streams/q/claim", options).await
+}
+
+#[tokio::test]
+async fn a_claim_that_carries_an_ack_succeeds_exactly_if_the_ack_is_committed() {
+    let (_node, api) = queued().await;
+    append(&api, "s1", &["a", "b", "c"]).await;
+    let first = claim(&api, json!({"count": 1})).await;
+    for invalid in [json!({"wait": 1}), json!({"count": 0}), json!({"lease_secs": 0})] {
+        claim_after(&api, &first, invalid).await.expect(422);
+    }
+    let second = claim_after(&api, &first, json!({"wait": 0}))
+        .await
+        .expect(200)
+        .json();
+    assert_eq!(bodies(&second), ["b", "c"]);
+
+    api.put("/streams/s2", json!({})).await;
+    let binary = api
+        .request(Method::POST, "/streams/s2/records")
+        .header("s2-format", "base64");
+    Reply::of(binary.json(&json!({"records": [{"body": "/w=="}]})))
+        .await
+        .expect(200);
+    eventually("it is ready", async || {
+        listed(&api, "").await["counts"]["ready"] == 1
+    })
+    .await;
+    claim_after(&api, &first, json!({}))
+        .await
+        .expect_error(409, "lease_lost");
+    assert_eq!(listed(&api, "").await["streams"][1]["attempts"], 0);
+    // The next job cannot be sent as text.
+    claim_after(&api, &second, json!({})).await.expect(204);
+    let streams = listed(&api, "").await["streams"].take();
+    assert_eq!(
+        (&streams[0]["next"], &streams[1]["attempts"]),
+        (&json!(3), &json!(1))
+    );
+}
+
 #[tokio::test]
 async fn commands_are_left_out_but_a_close_and_trimmed_records_are_reported() {
     let (_node, api) = queued().await;
@@ -595,6 +638,15 @@ async fn a_large_seek_delays_the_seeks_that_share_a_limit_but_no_appends() {
         assert!(wait > 30, "{wait}");
     }
     append(&operator, "s1", &["a"]).await;
+}
+
+#[tokio::test]
+async fn a_rate_refuses_the_claim_but_not_the_ack_that_it_carries() {
+    let (_node, _file, operator, limited) = limited("read-bytes = '100B'", "").await;
+    append(&operator, "s1", &[&"a".repeat(100_000), "b"]).await;
+    let job = claim(&limited, json!({"count": 1})).await;
+    claim_after(&limited, &job, json!({})).await.expect(204);
+    assert_eq!(bodies(&claim(&operator, json!({})).await), ["b"]);
 }
 
 #[tokio::test]

@@ -44,6 +44,7 @@ pub async fn claim(node: &Running) -> Claimed {
         count: None,
         rendering: Rendering::Json,
         requires_text: false,
+        ack: None,
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.unwrap().expect("a job").claimed
@@ -120,6 +121,7 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
         count: None,
         rendering: Rendering::Json,
         requires_text: false,
+        ack: None,
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.ok().flatten().map(|it| it.claimed)
@@ -336,6 +338,43 @@ async fn one_worker_waits_for_no_timer() {
     }
     assert!(
         began.elapsed() < Duration::from_millis(100),
+        "{:?}",
+        began.elapsed()
+    );
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_that_never_pauses_is_paced_by_the_cost_of_its_entries() {
+    let (node, name) = (Running::in_memory(env(), |_| {}).await, stream("s"));
+    node.create(&name).await.unwrap();
+    create(&node, "q").await.unwrap();
+    node.append(&name, &[&b"a"[..]; 300]).await.unwrap();
+    let (access, queue) = (access(&node).await, stream("q"));
+    let claim = async |ack| {
+        let options = ClaimOptions {
+            wait: None,
+            lease_secs: None,
+            count: Some(1),
+            rendering: Rendering::Json,
+            requires_text: false,
+            ack,
+        };
+        let job = access.claim(&node.basin, &queue, options).await.unwrap();
+        job.map(|it| AckRequest {
+            lease: it.claimed.lease,
+            next: it.claimed.next,
+        })
+    };
+    let mut ack = claim(None).await;
+    let (began, index) = (tokio::time::Instant::now(), node.meta.applied_index());
+    while ack.is_some() {
+        ack = claim(ack).await;
+    }
+    let entries = node.meta.applied_index() - index;
+    assert!((300..310).contains(&entries), "{entries} entries for 300 jobs");
+    assert!(
+        began.elapsed() > Duration::from_millis(30),
         "{:?}",
         began.elapsed()
     );

@@ -1,6 +1,8 @@
 //! What an operator and a worker learn when a queue's records are bad, removed or restored.
 
 use anyhow::Result;
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
 use millrace_client::{ClaimOptions, Client, Job, Queue, StreamState};
 use millrace_testkit::wait::eventually;
 
@@ -90,4 +92,34 @@ async fn a_restore_keeps_the_keys_of_its_records_and_gives_new_records_new_ones(
     queue.seek("s", Some(0)).await?;
     assert_eq!(handle(&queue).await?.0, new_tag);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_worker_acknowledges_with_its_next_claim_and_alone_if_that_fails() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell
+        .ok("$M create $B/jobs --queue s; seq 5 | $M append $S")
+        .await;
+    let mut requests = Vec::new();
+    let is_third_claim = |request: &mut Request<Incoming>| {
+        requests.extend(
+            request
+                .uri()
+                .path()
+                .split_once("/jobs/")
+                .map(|it| it.1.to_owned()),
+        );
+        requests.len() == 3
+    };
+    // The last program stops the worker, and ends when it has seen that.
+    let work = r#"work $B/jobs --count 1 --url $PROXY 2> log -- sh -c '
+        tee -a handled | grep -q seq_num.:4 || exit 0
+        kill $PPID; until grep -q stopping log; do sleep 0.02; done' #"#;
+    let status = Some(StatusCode::UNPROCESSABLE_ENTITY);
+    shell
+        .run_with_race(work, is_third_claim, "true", status)
+        .await
+        .assert_ok();
+    assert_eq!(requests.join(" "), "claim claim claim ack claim claim claim ack");
+    assert_eq!(shell.ok("wc -l < handled").await.trim(), "5");
 }

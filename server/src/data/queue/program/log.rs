@@ -12,9 +12,13 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
 /// A worker that exits gives up on a backlog that has not shrunk for this long.
 const BACKLOG_STALL: Duration = Duration::from_secs(2);
 
+pub fn has_room() -> bool {
+    output::unwritten_note_bytes() <= BACKLOG_BYTES
+}
+
 /// Waits until the worker's standard error has caught up, so that nothing is dropped.
 pub async fn wait_for_room(mut must_go_on: impl FnMut() -> bool) {
-    while !must_go_on() && output::unwritten_note_bytes() > BACKLOG_BYTES {
+    while !must_go_on() && !has_room() {
         sleep(BACKLOG_PAUSE).await;
     }
 }
