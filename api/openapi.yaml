@@ -740,6 +740,12 @@ paths:
                 wait: {type: integer, minimum: 0, default: 20, description: "Seconds to wait for work, of which 55 are used at most."}
                 lease_secs: {type: integer, minimum: 1, maximum: 3600, default: 30}
                 count: {type: integer, minimum: 1, default: 1000, description: The most records in the job. Those of a failed job are retried one at a time.}
+                max_bytes:
+                  type: integer
+                  minimum: 0
+                  description: >-
+                    If the next job's records are larger, it keeps its turn for another claim, and this one gets 204. It
+                    bounds what many concurrent claims can put on a slow link.
                 ack:
                   type: object
                   description: >-

@@ -92,6 +92,9 @@ pub struct ClaimRequest {
     pub wait: Option<u32>,
     pub lease_secs: Option<u32>,
     pub count: Option<u32>,
+    /// A larger job is left to another claim.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u32>,
     /// Is committed first. The claim then does not wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack: Option<AckRequest>,

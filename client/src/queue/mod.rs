@@ -255,6 +255,7 @@ impl Queue {
             lease_secs: options.lease.map(whole_secs),
             count: options.count,
             ack,
+            max_bytes: None,
         };
         let call = |channel, request| async move {
             rpc::queue(channel)

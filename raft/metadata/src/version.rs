@@ -101,6 +101,8 @@ features! {
     QueueJobEnds since 7,
     /// Queues count the records that are removed unhandled, and flushes say which records are commands.
     QueueSkips since 7,
+    /// A stream that a claim leaves to another one keeps its place in the queue.
+    KeptTurns since 7,
     /// Owners answer at once only while their lease is fresh, so the leader expires a suspected one early.
     FreshLeases since 7,
 }

@@ -128,8 +128,7 @@ impl Grant {
 impl Drop for Grant {
     fn drop(&mut self) {
         if let Some((inbox, queue)) = self.return_to.take() {
-            let (lease, delay_ms) = (self.lease, 0);
-            inbox.push(queue, Request::own(QueueChange::Release { lease, delay_ms }));
+            inbox.push(queue, Request::own(QueueChange::release(self.lease, 0)));
         }
     }
 }

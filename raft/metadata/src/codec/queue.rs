@@ -44,7 +44,7 @@ oneof! {
         Ack { lease, next, tail } = Ack(queue_item::Ack),
         Extend { lease, lease_ms } = Extend(queue_item::Extend),
         Fail { lease, error, tail } = Fail(queue_item::Fail),
-        Release { lease, delay_ms } = Release(queue_item::Release),
+        Release { lease, delay_ms, keeps_turn } = Release(queue_item::Release),
         Seek { stream, next, expected } = Seek(queue_item::Seek),
         Purge {} = Purge(queue_item::Purge),
         Skip { lease, end, commands } = Skip(queue_item::Skip),

@@ -64,6 +64,7 @@ impl ChangeQueues {
                 needed_if(Feature::QueueJobEnds, tail.is_some())
             }
             QueueChange::Seek { expected, .. } => needed_if(Feature::ConditionalSeeks, expected.is_some()),
+            QueueChange::Release { keeps_turn, .. } => needed_if(Feature::KeptTurns, *keeps_turn),
             QueueChange::Skip { .. } => Feature::QueueSkips.since(),
             _ => Version::FIRST,
         });

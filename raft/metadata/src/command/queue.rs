@@ -58,6 +58,8 @@ pub enum QueueChange {
     Release {
         lease: Lease,
         delay_ms: u64,
+        /// Without a delay, the stream goes before the others that are ready, instead of behind them.
+        keeps_turn: bool,
     },
     /// Clears the attempts of a stream that is not leased. `None` keeps its position.
     Seek {
@@ -101,6 +103,15 @@ impl QueueChange {
     pub const KINDS: [&str; 9] = [
         "wake", "claim", "ack", "extend", "fail", "release", "seek", "purge", "skip",
     ];
+
+    /// A [`Self::Release`] that goes behind the streams that are ready.
+    pub fn release(lease: Lease, delay_ms: u64) -> Self {
+        Self::Release {
+            lease,
+            delay_ms,
+            keeps_turn: false,
+        }
+    }
 
     /// Its index in [`Self::KINDS`].
     pub fn kind(&self) -> usize {

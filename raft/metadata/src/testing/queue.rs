@@ -34,7 +34,8 @@ pub fn changes() -> BoxedStrategy<Command> {
         2 => (lease(), 0u64..9, position()).prop_map(|(lease, next, tail)| QueueChange::Ack { lease, next, tail }),
         1 => (lease(), 1u64..3000).prop_map(|(lease, lease_ms)| QueueChange::Extend { lease, lease_ms }),
         2 => (lease(), position()).prop_map(|(lease, tail)| QueueChange::Fail { lease, error: "no".into(), tail }),
-        1 => (lease(), 0u64..2).prop_map(|(lease, delay_ms)| QueueChange::Release { lease, delay_ms }),
+        1 => (lease(), 0u64..2, any::<bool>())
+            .prop_map(|(lease, delay_ms, keeps_turn)| QueueChange::Release { lease, delay_ms, keeps_turn }),
         1 => (id(), proptest::option::of(0u64..9), position())
             .prop_map(|(stream, next, expected)| QueueChange::Seek { stream, next, expected }),
         1 => (lease(), 0u64..9, position())

@@ -121,6 +121,24 @@ fn streams_are_leased_in_order_of_arrival_and_leave_no_row() {
 }
 
 #[test]
+fn a_released_stream_goes_first_only_if_it_keeps_its_turn() {
+    for (keeps_turn, expected) in [(true, [1, 2, 3]), (false, [3, 2, 1])] {
+        let mut model = queued();
+        flush(&mut model, &[(1, 1), (2, 1), (3, 1)]);
+        assert!(claim(&mut model, 1).is_some() && claim(&mut model, 2).is_some());
+        for lease in [lease(2, 2), lease(1, 1)] {
+            let release = QueueChange::Release {
+                lease,
+                delay_ms: 0,
+                keeps_turn,
+            };
+            assert_eq!(change(&mut model, 3, release), Done);
+        }
+        assert_eq!([4, 5, 6].map(|ms| claim(&mut model, ms).unwrap().0), expected);
+    }
+}
+
+#[test]
 fn a_position_beyond_the_flush_is_kept_until_the_flush_reaches_it() {
     let mut model = queued();
     wake(&mut model, 1, 4);
@@ -219,7 +237,7 @@ fn only_the_current_lease_changes_a_stream() {
             error,
             tail: None,
         },
-        QueueChange::Release { lease, delay_ms: 0 },
+        QueueChange::release(lease, 0),
     ] {
         assert_eq!(
             (change(&mut model, 1901, stale), state(&model, 1)),

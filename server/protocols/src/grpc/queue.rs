@@ -55,6 +55,7 @@ async fn claim(mut request: Request) -> Reply {
         wait: request.wait_ms.map(Duration::from_millis),
         lease_secs: request.lease_secs,
         count: request.count,
+        max_bytes: request.max_bytes,
         rendering: Rendering::Protobuf,
         requires_text: false,
         ack,

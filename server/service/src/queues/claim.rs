@@ -29,6 +29,8 @@ pub struct ClaimOptions {
     pub wait: Option<Duration>,
     pub lease_secs: Option<u32>,
     pub count: Option<u32>,
+    /// A larger job is left to another claim, and this one ends without a job.
+    pub max_bytes: Option<u32>,
     pub rendering: Rendering,
     /// The response can carry only UTF-8. Any other record fails its stream, so that no worker acknowledges an altered one.
     pub requires_text: bool,
@@ -74,14 +76,14 @@ impl Queue<'_> {
                 return Ok(None);
             };
             let job = self.deliver(grant, lease_ms, options, is_last).await?;
-            if job.is_some() || is_last {
+            if job.is_some() || is_last || options.max_bytes.is_some() {
                 return Ok(job);
             }
         }
     }
 
-    /// Proposes both together, so that they share an entry. Only the acknowledgement can fail: the worker must learn that
-    /// it is committed, and its next claim meets any lasting error again.
+    /// Proposes both together, so that they share an entry. Only the acknowledgement can fail, because the worker must
+    /// learn that it is committed. A stream that cannot be read is left to a claim that can report that.
     async fn ack_and_claim(
         &self,
         AckRequest { lease, next }: AckRequest,
@@ -232,8 +234,16 @@ impl Queue<'_> {
         };
         let (job, tail) = match read {
             Ok(read) => read,
+            Err(error) if options.ack.is_some() && is_streams_fault(&error) => {
+                return self.leave(grant).await;
+            }
             Err(error) => return self.end_unread(grant, &stream.name, error).await,
         };
+        let bytes: usize = job.parts.iter().map(Bytes::len).sum();
+        if options.max_bytes.is_some_and(|max| bytes > max as usize) {
+            drop(job);
+            return self.leave(grant).await;
+        }
         let Claimed {
             next,
             skipped,
@@ -292,14 +302,10 @@ impl Queue<'_> {
                     .end(grant, failure(lease, "the stream is deleted", None))
                     .await;
             }
-            // Damaged records, a missing or wrong key, or the wrong format.
-            (Some(ErrorCode::Storage | ErrorCode::BadHeader | ErrorCode::DecryptionFailed), None) => {
-                failure(lease, &error.to_string(), None)
-            }
+            _ if is_streams_fault(&error) => failure(lease, &error.to_string(), None),
             // Other streams go first meanwhile.
             (Some(ErrorCode::Storage | ErrorCode::RateLimited), Some(delay)) => {
-                let delay_ms = delay.as_millis() as u64;
-                QueueChange::Release { lease, delay_ms }
+                QueueChange::release(lease, delay.as_millis() as u64)
             }
             _ => return Err(error),
         };
@@ -311,11 +317,27 @@ impl Queue<'_> {
         }
     }
 
+    /// Leaves the stream to the next claim.
+    async fn leave(&self, grant: Grant) -> Result<Option<Job>, ServiceError> {
+        let release = QueueChange::Release {
+            lease: grant.lease,
+            delay_ms: 0,
+            keeps_turn: self.has(Feature::KeptTurns),
+        };
+        self.end(grant, release).await
+    }
+
     async fn end(&self, grant: Grant, change: QueueChange) -> Result<Option<Job>, ServiceError> {
         self.change(change).await?;
         grant.keep();
         Ok(None)
     }
+}
+
+/// Damaged records, a missing or wrong key, or the wrong format.
+fn is_streams_fault(error: &ServiceError) -> bool {
+    use ErrorCode::*;
+    matches!(error.code(), Some(Storage | BadHeader | DecryptionFailed)) && error.retry_after().is_none()
 }
 
 fn is_damage(error: &ServiceError) -> bool {

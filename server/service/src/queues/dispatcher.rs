@@ -204,7 +204,7 @@ impl Dispatcher {
             for (lease, _) in leases.into_iter().flatten() {
                 if nonces.remove(&lease.nonce) {
                     self.lane(queue)
-                        .push(Request::own(QueueChange::Release { lease, delay_ms: 0 }));
+                        .push(Request::own(QueueChange::release(lease, 0)));
                 }
             }
             if !nonces.is_empty() && (until_ms > now_ms || self.needs_entry) {

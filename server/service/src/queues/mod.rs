@@ -156,7 +156,7 @@ impl<'a> Queue<'a> {
     /// Ends the lease of a job that has not reached its worker, without counting an attempt.
     pub async fn release(&self, lease: Lease) -> Result<(), ServiceError> {
         self.leased_row(lease).await?;
-        self.with_lease(QueueChange::Release { lease, delay_ms: 0 }).await
+        self.with_lease(QueueChange::release(lease, 0)).await
     }
 
     /// Refuses a lease that has ended, so that it costs no entry.

@@ -1,7 +1,8 @@
 //! Lets a worker with many slots fill them quickly, although only a few of its claims may wait.
 //!
 //! Each job allows two extra claims that do not wait, so their number doubles with every round trip until one finds no job.
-//! Leases run while jobs are in transit, and acknowledgements share their connection. So large or late jobs end the growth.
+//! Leases run while jobs are in transit, and acknowledgements share their connection. So large or late jobs end the growth,
+//! and an extra claim leaves an unexpectedly large job to the others.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,6 +14,8 @@ use tokio::time::Instant;
 const EMPTY_FOR: Duration = Duration::from_secs(1);
 /// What the extra claims may bring together, if their jobs are as large as recent ones.
 const BYTES_MAX: usize = 1 << 20;
+/// And whatever the jobs are.
+const PEAK_BYTES_MAX: usize = 4 * BYTES_MAX;
 /// A job is late if its claim took one part in so many of the lease.
 const LATE_PART: u32 = 10;
 
@@ -47,15 +50,23 @@ impl Backlog {
         if is_empty || now - sent > self.lease / LATE_PART {
             return;
         }
-        let most = self.extra_max.min(BYTES_MAX / self.job_bytes.get().max(1));
-        let more = most.saturating_sub(self.extra.get()).min(2);
+        let more = self.claims_max().saturating_sub(self.extra.get()).min(2);
         self.extra.update(|extra| extra + more);
         self.allowed.add_permits(more);
     }
 
+    fn claims_max(&self) -> usize {
+        self.extra_max.min(BYTES_MAX / self.job_bytes.get().max(1))
+    }
+
+    /// The largest job for an extra claim.
+    pub fn job_bytes_max(&self) -> u32 {
+        (PEAK_BYTES_MAX / self.claims_max().max(self.extra.get()).max(1)) as u32
+    }
+
     /// Whether jobs are so small that every slot may claim at the same time.
     pub fn has_small_jobs(&self) -> bool {
-        self.extra_max * self.job_bytes.get() <= BYTES_MAX
+        self.claims_max() == self.extra_max
     }
 
     /// Resolves when an extra claim may be sent. Report its end with [`Self::extra_ended`]. Cancel safe.
@@ -95,6 +106,15 @@ mod tests {
             assert_eq!(claims(&backlog), expected, "{jobs} {bytes} {secs}");
             assert_eq!(backlog.has_small_jobs(), bytes == 10);
         }
+    }
+
+    #[test]
+    fn claims_that_small_jobs_have_allowed_cannot_bring_many_large_ones() {
+        let (backlog, now) = (Backlog::new(50, LEASE), Instant::now());
+        for bytes in [10; 30].into_iter().chain([500_000]) {
+            backlog.found_job(bytes, now, now);
+        }
+        assert!(claims(&backlog) * backlog.job_bytes_max() as usize <= PEAK_BYTES_MAX);
     }
 
     #[test]

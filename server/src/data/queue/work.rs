@@ -40,7 +40,7 @@ use crate::data::{count_of_records, json_line, note};
 use crate::signals::terminal_closed;
 use crate::supervisor::GRACE;
 
-/// Claims that wait at once. Each counts as a session.
+/// Claims at once that may wait, and that take a job of any size. Each counts as a session.
 const CLAIMS_MAX: usize = 8;
 /// Signals within this time are one. `timeout`, for example, signals both its child and its process group.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
@@ -241,19 +241,23 @@ impl Worker {
         if self.stop.is_cancelled() {
             return None;
         }
+        let request = ClaimRequest {
+            wait: Some(0),
+            max_bytes: Some(self.backlog.job_bytes_max()),
+            ..ClaimRequest::default()
+        };
         tokio::select! {
             biased;
-            claimed = self.claim_within(Some(0)) => claimed.ok()?,
+            claimed = self.claim_and_warn(request) => claimed.ok()?,
             () = worker::stopped_for(self, worker::Worker::lease_duration(self)) => None,
         }
     }
 
-    async fn send_claim(&self, wait: Option<u32>, ack: Option<AckRequest>) -> Result<Option<Job>, Error> {
+    async fn send_claim(&self, request: ClaimRequest) -> Result<Option<Job>, Error> {
         let request = ClaimRequest {
-            wait,
             lease_secs: Some(self.args.lease),
             count: Some(self.args.count),
-            ack,
+            ..request
         };
         let sent = Instant::now();
         let job = self.queue.api.claim(request).await?;
@@ -264,8 +268,8 @@ impl Worker {
         Ok(job)
     }
 
-    async fn claim_within(&self, wait: Option<u32>) -> Result<Option<Job>, Error> {
-        match self.send_claim(wait, None).await {
+    async fn claim_and_warn(&self, request: ClaimRequest) -> Result<Option<Job>, Error> {
+        match self.send_claim(request).await {
             Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
                 note(&format!("millrace: warning: {}", Failure::from(error)));
                 Ok(None)
@@ -377,11 +381,17 @@ impl worker::Worker for Worker {
     }
 
     async fn claim(&self) -> Result<Option<Self::Job>, Error> {
-        self.claim_within(None).await
+        self.claim_and_warn(ClaimRequest::default()).await
     }
 
     async fn ack_and_claim(&self, &lease: &Lease, next: u64) -> Result<Option<Job>, Error> {
-        self.send_claim(None, Some(AckRequest { lease, next })).await
+        let turn = self.claims.try_acquire();
+        let request = ClaimRequest {
+            ack: Some(AckRequest { lease, next }),
+            max_bytes: turn.is_err().then(|| self.backlog.job_bytes_max()),
+            ..ClaimRequest::default()
+        };
+        self.send_claim(request).await
     }
 
     async fn send(&self, &lease: &Lease, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {

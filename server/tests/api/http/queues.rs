@@ -149,13 +149,33 @@ async fn a_claim_that_carries_an_ack_succeeds_exactly_if_the_ack_is_committed() 
         .await
         .expect_error(409, "lease_lost");
     assert_eq!(listed(&api, "").await["streams"][1]["attempts"], 0);
-    // The next job cannot be sent as text.
+    // The next job cannot be sent as text, which only a claim without an acknowledgement can say.
     claim_after(&api, &second, json!({})).await.expect(204);
     let streams = listed(&api, "").await["streams"].take();
     assert_eq!(
         (&streams[0]["next"], &streams[1]["attempts"]),
-        (&json!(3), &json!(1))
+        (&json!(3), &json!(0))
     );
+    api.post("/streams/q/claim", json!({}))
+        .await
+        .expect_error(400, "bad_header");
+}
+
+#[tokio::test]
+async fn a_job_above_max_bytes_keeps_its_turn_for_another_claim() {
+    let (_node, api) = queued().await;
+    for (ready, stream, body) in [(1, "s1", &*"a".repeat(2000)), (2, "s2", "b")] {
+        append(&api, stream, &[body]).await;
+        eventually("it is ready", async || {
+            listed(&api, "").await["counts"]["ready"] == ready
+        })
+        .await;
+    }
+    let small = json!({"max_bytes": 1000});
+    api.post("/streams/q/claim", small.clone()).await.expect(204);
+    let large = claim(&api, json!({})).await;
+    assert_eq!((&large["stream"], &large["attempt"]), (&json!("s1"), &json!(1)));
+    assert_eq!(bodies(&claim(&api, small).await), ["b"]);
 }
 
 #[tokio::test]

@@ -95,6 +95,14 @@ impl Queue {
         RowState::Ready { ticket }
     }
 
+    /// The state of a row that goes to the front of the ready index. Its claim has left a ticket free there.
+    pub fn ready_first(&mut self) -> RowState {
+        match self.state.first_ticket.checked_sub(1) {
+            Some(ticket) if self.state.counts.ready > 0 => RowState::Ready { ticket },
+            _ => self.ready(),
+        }
+    }
+
     /// The row of a stream that no worker has, if only its flushed records are known.
     pub fn settled(&mut self, row: QueueRow, flushed: SeqNum) -> Option<QueueRow> {
         if row.next < flushed {

@@ -96,9 +96,14 @@ impl Step<'_, '_> {
                 step.queue.count_removed(lease.stream, &mut row, *end);
                 Some(row)
             }),
-            QueueChange::Release { lease, delay_ms } => self.with_lease(*lease, |step, row| {
+            QueueChange::Release {
+                lease,
+                delay_ms,
+                keeps_turn,
+            } => self.with_lease(*lease, |step, row| {
                 let until_ms = step.now_ms.saturating_add(DELAY_MAX_MS.min(*delay_ms));
                 let state = match delay_ms {
+                    0 if *keeps_turn => step.queue.ready_first(),
                     0 => step.queue.ready(),
                     _ => RowState::Delayed { until_ms },
                 };
