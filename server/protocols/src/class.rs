@@ -51,7 +51,7 @@ pub(crate) enum Kind {
     Follow,
     /// Waits for a job of a queue, and answers with a lease on it.
     Claim,
-    /// Any other request to a queue.
+    /// Any other request to a queue. For the forwarder, also a claim that carries an acknowledgement.
     QueueChange,
     Append,
     AppendSession,

@@ -46,6 +46,8 @@ struct Faults {
     fails_once: AtomicBool,
     /// Sends only the head of a claim's job.
     breaks_jobs: AtomicBool,
+    /// Loses the next response to a claim.
+    loses_claim: AtomicBool,
     /// Set while a job is on its way, which takes a moment.
     has_job: AtomicBool,
     /// Set when an answer about the stream `unanswered` has come, which it never passes on.
@@ -81,6 +83,7 @@ async fn pass(
     {
         return StatusCode::BAD_GATEWAY.into_response();
     }
+    let is_claim = parts.uri.path().to_lowercase().ends_with("/claim");
     let url = format!("http://{home}{}", parts.uri.path_and_query().unwrap());
     let response = client
         .request(parts.method, url)
@@ -91,6 +94,9 @@ async fn pass(
     let (Ok(response), false) = (response, is_poll && faults.refuses_polls.load(Relaxed)) else {
         return StatusCode::BAD_GATEWAY.into_response();
     };
+    if is_claim && faults.loses_claim.swap(false, Relaxed) {
+        return StatusCode::BAD_GATEWAY.into_response();
+    }
     if is_unanswered {
         faults.has_withheld.store(true, Relaxed);
         std::future::pending::<()>().await;
@@ -256,6 +262,55 @@ async fn a_job_that_the_forwarder_cannot_pass_on_goes_back_without_an_attempt() 
     );
     linked.faults.breaks_jobs.store(false, Relaxed);
     assert!(api.ok(Call::Claim).await["lease"].is_string());
+}
+
+#[tokio::test]
+async fn a_forwarded_claim_never_denies_the_ack_that_it_has_committed() {
+    let linked = linked().await;
+    for is_grpc in [false, true] {
+        let api = queue_with_job(&linked).await;
+        let job = api
+            .ok(Call::Http(Method::POST, "/v1/streams/q/claim", json!({})))
+            .await;
+        linked.faults.loses_claim.store(true, Relaxed);
+        if is_grpc {
+            let policy = millrace_client::RetryPolicy {
+                attempts_max: 1,
+                ..Default::default()
+            };
+            let client = millrace_client::Client::builder().endpoints([linked.member.url()]);
+            let client = client.access_token(ROOT).retry(policy).build().unwrap();
+            let queue = client.basin(&api.basin).unwrap().queue("q").unwrap();
+            let claimed = queue.ack_and_claim(job["lease"].as_str().unwrap(), 1, Default::default());
+            assert!(claimed.await.unwrap_err().may_have_happened());
+        } else {
+            let claim = json!({"ack": {"lease": job["lease"], "next": 1}});
+            api.refuses(Call::Http(Method::POST, "/v1/streams/q/claim", claim), "other")
+                .await;
+        }
+    }
+
+    let api = queue_with_job(&linked).await;
+    api.new_stream(json!({})).await.write(&["y"]).await;
+    let job = api
+        .ok(Call::Http(Method::POST, "/v1/streams/q/claim", json!({})))
+        .await;
+    let page = async || {
+        api.ok(Call::Http(Method::GET, "/v1/streams/q/watched", Value::Null))
+            .await
+    };
+    eventually("the other is ready", async || {
+        page().await["counts"]["ready"] == 1
+    })
+    .await;
+    linked.faults.breaks_jobs.store(true, Relaxed);
+    let claim = json!({"ack": {"lease": job["lease"], "next": 1}});
+    api.ok(Call::Http(Method::POST, "/v1/streams/q/claim", claim))
+        .await;
+    assert_eq!(
+        page().await["counts"],
+        json!({"ready": 1, "leased": 0, "delayed": 0, "parked": 0})
+    );
 }
 
 #[tokio::test]

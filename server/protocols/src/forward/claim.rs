@@ -13,14 +13,25 @@ use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use millrace_api::error::ErrorCode;
-use millrace_api::json::Lease;
+use millrace_api::grpc;
+use millrace_api::json::{self, Lease};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::{Account, Held};
 use millrace_server_base::rpc::framing::{HEAD_LEN, message_len};
+use prost::Message;
 use tokio::sync::oneshot;
 
 pub(super) const LEASE: HeaderName = HeaderName::from_static("millrace-lease");
 const ACKED: HeaderName = HeaderName::from_static("millrace-acked");
+
+/// The owner refuses a claim that cannot be parsed.
+pub(super) fn carries_ack(headers: &HeaderMap, body: &[u8]) -> bool {
+    if crate::web::media::is_grpc(headers) {
+        grpc::ClaimRequest::decode(body.get(HEAD_LEN..).unwrap_or_default()).is_ok_and(|it| it.ack.is_some())
+    } else {
+        json::parse::<json::ClaimRequest>(body).is_ok_and(|it| it.ack.is_some())
+    }
+}
 
 pub(crate) fn name_lease(response: &mut Response, lease: Lease) {
     let text = HeaderValue::try_from(lease.to_string()).expect("a lease is ASCII");

@@ -158,14 +158,17 @@ pub(crate) struct Route {
 
 /// Like [`send`], for a [repeatable](Kind::is_repeatable) request. It sends the request once more if the first is lost before its response, or
 /// if this node stops. If it stops, or the first has waited, the other cluster answers a long poll at once: a proxy that has
-/// timed out one would time out the next.
+/// timed out one would time out the next. A claim that carries an acknowledgement is sent only once.
 pub(crate) async fn read(
     entrance: &Entrance,
     access: Access,
-    route: Route,
+    mut route: Route,
     mut parts: Parts,
     body: Bytes,
 ) -> Result<Response, ServiceError> {
+    if route.class.kind == Kind::Claim && claim::carries_ack(&parts.headers, &body) {
+        route.class.kind = Kind::QueueChange;
+    }
     parts.headers.remove(header::CONTENT_LENGTH);
     let attempt = |terms| {
         let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
@@ -181,6 +184,8 @@ pub(crate) async fn read(
     };
     let began = Instant::now();
     let first = match select(pin!(stopping), pin!(attempt(Terms::default()))).await {
+        Either::Left(((), attempt)) if !route.class.kind.is_repeatable() => Some(attempt.await?),
+        Either::Right((sent, _)) if !route.class.kind.is_repeatable() => Some(sent?),
         Either::Right((sent, _)) => Some(sent?).filter(|it| !it.as_ref().is_err_and(is_lost)),
         Either::Left(_) => None,
     };

@@ -189,7 +189,8 @@ impl Routes {
         .await;
         match sent {
             Ok(response) => response,
-            Err(Undelivered::Lost(why)) if !class.kind.is_repeatable() => {
+            // A claim may carry an acknowledgement.
+            Err(Undelivered::Lost(why)) if !class.kind.is_repeatable() || class.kind == Kind::Claim => {
                 router::interrupted(&parts.headers, &why)
             }
             Err(_) => route(&self.0.first, Request::from_parts(parts, Body::empty())).await,
