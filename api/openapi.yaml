@@ -744,8 +744,8 @@ paths:
                   type: integer
                   minimum: 0
                   description: >-
-                    If the next job's records are larger, it keeps its turn for another claim, and this one gets 204. It
-                    bounds what many concurrent claims can put on a slow link.
+                    If the next job's records are larger, this claim gets 204 and the job waits for a claim without this
+                    limit. It bounds what many concurrent claims can put on a slow link.
                 ack:
                   type: object
                   description: >-

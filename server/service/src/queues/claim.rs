@@ -235,14 +235,14 @@ impl Queue<'_> {
         let (job, tail) = match read {
             Ok(read) => read,
             Err(error) if options.ack.is_some() && is_streams_fault(&error) => {
-                return self.leave(grant).await;
+                return self.leave(grant, options).await;
             }
             Err(error) => return self.end_unread(grant, &stream.name, error).await,
         };
         let bytes: usize = job.parts.iter().map(Bytes::len).sum();
         if options.max_bytes.is_some_and(|max| bytes > max as usize) {
             drop(job);
-            return self.leave(grant).await;
+            return self.leave(grant, options).await;
         }
         let Claimed {
             next,
@@ -317,12 +317,13 @@ impl Queue<'_> {
         }
     }
 
-    /// Leaves the stream to the next claim.
-    async fn leave(&self, grant: Grant) -> Result<Option<Job>, ServiceError> {
+    /// Leaves the stream to another claim. It keeps its turn only if this one has an acknowledgement, because the worker's
+    /// next claim then has none. Otherwise a stream that every claim leaves would hold up all others.
+    async fn leave(&self, grant: Grant, options: ClaimOptions) -> Result<Option<Job>, ServiceError> {
         let release = QueueChange::Release {
             lease: grant.lease,
             delay_ms: 0,
-            keeps_turn: self.has(Feature::KeptTurns),
+            keeps_turn: options.ack.is_some() && self.has(Feature::KeptTurns),
         };
         self.end(grant, release).await
     }

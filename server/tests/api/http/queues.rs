@@ -162,8 +162,10 @@ async fn a_claim_that_carries_an_ack_succeeds_exactly_if_the_ack_is_committed() 
 }
 
 #[tokio::test]
-async fn a_job_above_max_bytes_keeps_its_turn_for_another_claim() {
+async fn a_job_above_max_bytes_waits_for_another_claim_and_holds_up_no_other() {
     let (_node, api) = queued().await;
+    append(&api, "s0", &["a"]).await;
+    let first = claim(&api, json!({})).await;
     for (ready, stream, body) in [(1, "s1", &*"a".repeat(2000)), (2, "s2", "b")] {
         append(&api, stream, &[body]).await;
         eventually("it is ready", async || {
@@ -172,10 +174,12 @@ async fn a_job_above_max_bytes_keeps_its_turn_for_another_claim() {
         .await;
     }
     let small = json!({"max_bytes": 1000});
+    // The job keeps its turn for the claim that follows an acknowledgement, and then goes to the back.
+    claim_after(&api, &first, small.clone()).await.expect(204);
     api.post("/streams/q/claim", small.clone()).await.expect(204);
+    assert_eq!(bodies(&claim(&api, small).await), ["b"]);
     let large = claim(&api, json!({})).await;
     assert_eq!((&large["stream"], &large["attempt"]), (&json!("s1"), &json!(1)));
-    assert_eq!(bodies(&claim(&api, small).await), ["b"]);
 }
 
 #[tokio::test]
