@@ -196,7 +196,20 @@ paths:
       description: An omitted field keeps its value, and `null` resets it.
       requestBody:
         required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/StreamConfig"}}}
+        content:
+          application/json:
+            schema:
+              anyOf:
+                - $ref: "#/components/schemas/StreamConfig"
+                - type: object
+                  required: [queue]
+                  properties:
+                    queue:
+                      type: object
+                      description: Not in S2, and only for a queue.
+                      required: [max_attempts]
+                      properties:
+                        max_attempts: {type: integer, minimum: 1}
       responses:
         "200":
           description: The new configuration.
@@ -740,6 +753,9 @@ paths:
                 wait: {type: integer, minimum: 0, default: 20, description: "Seconds to wait for work, of which 55 are used at most."}
                 lease_secs: {type: integer, minimum: 1, maximum: 3600, default: 30}
                 count: {type: integer, minimum: 1, default: 1000, description: The most records in the job. Those of a failed job are retried one at a time.}
+                worker:
+                  type: string
+                  description: A label of up to 64 bytes for the queue's list. The default is the token's ID, or without tokens the client's address.
                 max_bytes:
                   type: integer
                   minimum: 0
@@ -755,6 +771,7 @@ paths:
                   properties:
                     lease: {type: string}
                     next: {type: integer, format: int64}
+                    alarm_at: {$ref: "#/components/schemas/AlarmAt"}
       responses:
         "200":
           description: A job.
@@ -766,7 +783,7 @@ paths:
       operationId: ack
       tags: [queues]
       summary: Commit a stream's position and end its lease
-      description: If `next` is the committed position, this counts as a failure.
+      description: If `next` is the committed position and the job had no due alarm, this counts as a failure, or gets 422 if it has `alarm_at`.
       security: [{token: [read, append]}]
       parameters:
         - $ref: "#/components/parameters/BasinHeader"
@@ -781,6 +798,7 @@ paths:
               properties:
                 lease: {type: string}
                 next: {type: integer, format: int64, description: "From the committed position to the stream's tail."}
+                alarm_at: {$ref: "#/components/schemas/AlarmAt"}
       responses:
         "204": {description: The position is durable.}
         default: {$ref: "#/components/responses/Error"}
@@ -826,6 +844,7 @@ paths:
               properties:
                 lease: {type: string}
                 error: {type: string, description: "The first 200 bytes are kept. They are neither encrypted nor erased, so do not quote a record."}
+                retry_secs: {type: integer, minimum: 0, maximum: 3600, description: "Replaces the delay, and still counts an attempt."}
       responses:
         "204": {description: The stream is delayed or parked.}
         default: {$ref: "#/components/responses/Error"}
@@ -834,6 +853,7 @@ paths:
       operationId: seek
       tags: [queues]
       summary: Retry streams, or set their positions
+      description: Every seek ends a delay or parking and resets the attempts, also one that only sets `alarm_at`.
       security: [{token: [read, reconfigure-stream]}]
       parameters:
         - $ref: "#/components/parameters/BasinHeader"
@@ -855,6 +875,8 @@ paths:
                     properties:
                       stream: {$ref: "#/components/schemas/StreamName"}
                       next: {type: integer, format: int64, description: Omit it to keep the position.}
+                      alarm_at: {$ref: "#/components/schemas/AlarmAt"}
+                force: {type: boolean, default: false, description: Ends leases instead of refusing their streams.}
                 expected:
                   type: object
                   description: |
@@ -1222,7 +1244,14 @@ components:
       required: [prefix]
       properties:
         prefix: {type: string}
+        suffix: {type: string, description: Up to 64 bytes. Only names that also end with it are delivered.}
         max_attempts: {type: integer, minimum: 1, default: 20, description: Failures without progress that park a stream.}
+    AlarmAt:
+      type: integer
+      format: int64
+      description: |
+        Asks for a job at this time, in milliseconds since 1970 and at most 366 days ahead. A time less than a second
+        ahead is raised to that. If the stream has an earlier alarm, that stays instead.
     Job:
       type: object
       required: [stream, tag, records, next, lease, attempt, skipped, closed]
@@ -1235,6 +1264,8 @@ components:
         attempt: {type: integer, minimum: 1}
         skipped: {type: integer, format: int64, description: "Records, other than commands, that were removed before their delivery."}
         closed: {type: boolean, description: The job reaches the stream's close.}
+        now: {type: integer, format: int64, description: "The cluster's time at the claim, in milliseconds since 1970. Absent until an upgrade is finalized."}
+        alarm_at: {type: integer, format: int64, description: "The stream's alarm. If it is at or before `now`, acknowledging this job consumes it."}
     SeekResponse:
       type: object
       required: [refused]
@@ -1249,7 +1280,7 @@ components:
               reason: {type: string, enum: [not_found, leased, beyond_tail]}
     QueuePage:
       type: object
-      required: [counts, skipped, streams, next_start_after]
+      required: [counts, skipped, oldest_wait_secs, streams, next_start_after]
       properties:
         counts:
           type: object
@@ -1261,6 +1292,7 @@ components:
             delayed: {type: integer, format: int64}
             parked: {type: integer, format: int64}
         skipped: {type: integer, format: int64, description: "Records that were removed before they were handled, since the queue's creation."}
+        oldest_wait_secs: {type: integer, format: int64, description: How long the oldest work has waited for a worker; 0 if none waits.}
         next_start_after: {type: [string, "null"], description: Null on the last page.}
         streams:
           type: array
@@ -1274,10 +1306,14 @@ components:
               tail: {type: integer, format: int64}
               state:
                 type: string
-                description: A stream whose lease or delay is over is ready.
+                description: A stream whose lease or delay is over or whose alarm is due is ready.
                 enum: [idle, ready, leased, delayed, parked]
               attempts: {type: integer, description: Failures since the last progress.}
               error: {type: [string, "null"]}
+              worker: {type: string, description: The label of the latest lease since the last progress.}
+              since: {type: integer, format: int64, description: "The start of the state, in milliseconds since 1970."}
+              until: {type: integer, format: int64, description: The end of a lease or delay.}
+              alarm_at: {type: integer, format: int64}
     StreamInfo:
       type: object
       required: [name, cipher, created_at, deleted_at]
@@ -1312,6 +1348,7 @@ components:
         tail: {$ref: "#/components/schemas/Position"}
         closed: {type: boolean}
         storage_class: {type: string, enum: [standard, express], description: The class in effect.}
+        queues: {type: array, description: The queues that deliver it and that the token may list. Absent if there are none., items: {$ref: "#/components/schemas/StreamName"}}
     StreamPage:
       type: object
       required: [streams, has_more]
@@ -1395,10 +1432,12 @@ components:
       additionalProperties: false
     ReadLink:
       type: object
-      required: [path, url, expires_at]
+      required: [path, url, durable_path, durable_url, expires_at]
       properties:
         path: {type: string, description: "The path and query, which are valid on every node."}
         url: {type: [string, "null"], description: The path on the host that was asked. Null if the request named no host.}
+        durable_path: {type: string, description: The same link for Durable Streams clients.}
+        durable_url: {type: [string, "null"]}
         expires_at:
           type: string
           format: date-time
@@ -1586,6 +1625,7 @@ components:
         durable_streams_enabled: {type: boolean, description: "Whether closing, exports and `durable` are supported."}
         watches_enabled: {type: boolean}
         queues_enabled: {type: boolean}
+        alarms_enabled: {type: boolean, description: Whether queues have alarms and suffixes.}
     BasinImport:
       type: object
       required: [importing, revision]

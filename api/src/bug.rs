@@ -449,6 +449,24 @@ bugs! {
     QueueStalledAckIsFree => "queue-stalled-ack-is-free",
     /// A record that reuses the sequence number of a lost one is delivered with another tag.
     QueueRestoreKeepsTag => "queue-restore-keeps-tag",
+    /// A flush keeps a stream's alarm.
+    QueueFlushDropsAlarm => "queue-flush-drops-alarm",
+    /// A seek keeps a stream's alarm.
+    QueueSeekDropsAlarm => "queue-seek-drops-alarm",
+    /// A restore keeps a stream's alarm.
+    QueueRestoreDropsAlarm => "queue-restore-drops-alarm",
+    /// Only a job that was claimed at or after an alarm's time consumes it.
+    QueueAlarmConsumedEarly => "queue-alarm-consumed-early",
+    /// A later alarm does not replace an earlier one.
+    QueueAlarmPostponed => "queue-alarm-postponed",
+    /// An extension keeps the time of its claim, which decides whether the job consumes an alarm.
+    QueueExtendMovesSince => "queue-extend-moves-since",
+    /// A job without records goes to a worker if its alarm is due.
+    QueueAlarmJobAcked => "queue-alarm-job-acked",
+    /// A lease that a seek has ended by force cannot acknowledge.
+    QueueForcedLeaseCommits => "queue-forced-lease-commits",
+    /// An append to a stream without a queue's suffix proposes no wake-up.
+    QueueWakeIgnoresSuffix => "queue-wake-ignores-suffix",
     /// An account frees a basin's name only when its cluster has purged the basin.
     NameFreedWhileDeleting => "name-freed-while-deleting",
     /// Mirroring the directory of basins changes no basin.

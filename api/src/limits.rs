@@ -57,6 +57,14 @@ pub const QUEUE_ATTEMPTS_DEFAULT: u32 = 20;
 pub const QUEUE_ERROR_LEN_MAX: usize = 200;
 /// Streams in one `seek`.
 pub const SEEK_STREAMS_MAX: usize = 256;
+/// Bytes of a queue's suffix, and of a worker's label.
+pub const QUEUE_SUFFIX_LEN_MAX: usize = 64;
+pub const WORKER_LABEL_LEN_MAX: usize = 64;
+/// An earlier alarm is postponed to this, so that a worker cannot spin on one stream.
+pub const ALARM_AHEAD_MIN: Duration = Duration::from_secs(1);
+pub const ALARM_AHEAD_MAX: Duration = Duration::from_secs(366 * 86_400);
+/// The longest delay that a worker can choose for a failed job.
+pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 pub const LEASE_MAX: Duration = Duration::from_secs(3600);
 /// Below the usual timeouts of proxies. The longest wait is [`UNARY_WAIT_MAX`].

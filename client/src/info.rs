@@ -59,6 +59,8 @@ pub struct StreamInfo {
     pub watch_prefix: Option<String>,
     /// The prefix of the streams that it delivers, if the stream is a [queue](crate::Queue).
     pub queue_prefix: Option<String>,
+    /// Their suffix, which may be empty, if the stream is a queue.
+    pub queue_suffix: Option<String>,
 }
 
 impl Named for BasinInfo {
@@ -111,6 +113,7 @@ impl TryFrom<grpc::StreamInfo> for StreamInfo {
             forked_from: info.forked_from,
             tag: info.tag,
             watch_prefix: info.watch.map(|watch| watch.prefix),
+            queue_suffix: info.queue.as_ref().map(|queue| queue.suffix.clone()),
             queue_prefix: info.queue.map(|queue| queue.prefix),
         })
     }

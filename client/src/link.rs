@@ -17,6 +17,7 @@ use crate::{Error, Stream, rpc};
 #[derive(Clone)]
 pub struct ReadLink {
     path: String,
+    durable_path: Option<String>,
     expires_at_ms: u64,
 }
 
@@ -24,6 +25,11 @@ impl ReadLink {
     /// Returns the path and query, which are valid on every node. You can append read parameters such as `&seq_num=0`.
     pub fn path(&self) -> &str {
         &self.path
+    }
+
+    /// Returns the path and query for Durable Streams clients. `None` from a server before 0.2.0.
+    pub fn durable_path(&self) -> Option<&str> {
+        self.durable_path.as_deref()
     }
 
     /// Returns the full URL, given a node's public address such as `https://streams.example`.
@@ -78,6 +84,7 @@ impl Stream {
             .await?;
         Ok(ReadLink {
             path: reply.path,
+            durable_path: reply.durable_path,
             expires_at_ms: reply.expires_at_ms,
         })
     }

@@ -216,6 +216,7 @@ impl Stream {
             basin: self.route.basin.to_string(),
             stream: self.route.stream.to_string(),
             change: Some(change),
+            max_attempts: None,
         };
         let reply = self
             .call(Safety::Idempotent, message, async |channel, request| {

@@ -149,6 +149,24 @@ groups:
           description: The log names the queue. Fix its workers or parked streams, or keep its records for longer.
           runbook: docs/guides/queues.md#when-records-are-removed
 
+      - alert: MillraceQueueWaiting
+        expr: max by (namespace, job) (millrace_queue_oldest_wait_seconds{job=~".*millrace.*"}) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Work in a queue of {{ $labels.job }} has waited for a worker for over five minutes
+          description: Its workers are down or too few. "millrace show BASIN/QUEUE" prints each queue's oldest wait.
+          runbook: docs/operate/troubleshooting.md#a-conversation-is-stuck
+
+      - alert: MillraceQueueParkedStreams
+        expr: max by (namespace, job) (millrace_queue_streams{job=~".*millrace.*",state="parked"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A queue of {{ $labels.job }} has streams that failed too often and get no more jobs
+          description: Fix the cause and retry them, or skip the bad records.
+          runbook: docs/guides/queues.md#when-a-stream-keeps-failing
+
       - alert: MillraceCpuSaturated
         expr: millrace_busy_ratio{job=~".*millrace.*"} > 0.9
         for: 15m

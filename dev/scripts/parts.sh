@@ -253,7 +253,7 @@ part_durable-kills() { ## Durable Streams clients with ten kills per response, e
   FULL=1 ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
 }
 
-part_watch-kills() { ## Four workers of a queue and a consumer of a watch handle 100,000 streams while workers and nodes are killed and suspended; --streams N sets the size
+part_watch-kills() { ## Four workers of a queue and a consumer of a watch handle 100,000 streams, and alarms fire, while workers and nodes are killed and suspended; --streams N sets the size
   use_server
   dev/scripts/clients.sh "$MILLRACE_BIN" watch-kills ${ROUNDS:+--kills "$ROUNDS"} "$@"
 }

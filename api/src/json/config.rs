@@ -69,6 +69,9 @@ pub struct StreamReconfiguration {
     pub timestamping: Patch<TimestampingReconfiguration>,
     #[serde(skip_serializing_if = "is_keep")]
     pub delete_on_empty: Patch<DeleteOnEmptyReconfiguration>,
+    /// Only in the `PATCH` of a queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<super::QueueReconfiguration>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -250,6 +253,7 @@ impl From<Named<config::StreamReconfiguration>> for StreamReconfiguration {
             min_age_secs: config.delete_on_empty_min_age_secs,
         };
         Self {
+            queue: None,
             storage_class: class_name.map_or_else(|| map(config.storage_class, Into::into), Patch::Set),
             retention_policy: map(config.retention, Into::into),
             timestamping: unless_default(timestamping),

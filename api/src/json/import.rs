@@ -71,6 +71,9 @@ pub struct ImportSupport {
     pub watches_enabled: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queues_enabled: bool,
+    /// Whether queues have alarms and suffixes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub alarms_enabled: bool,
 }
 
 /// The reply to `GET` and `PUT /basins/{basin}/import`, and the body of the `PUT`.

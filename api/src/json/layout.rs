@@ -10,6 +10,8 @@ use super::{BadJson, parse_optional};
 #[derive(Debug, Clone, Copy)]
 pub enum ConfigLayout {
     Stream,
+    /// Like `Stream`, and it may have `queue`.
+    StreamChange,
     Basin,
     /// Under `config`.
     WrappedStream,
@@ -21,12 +23,16 @@ impl ConfigLayout {
     /// Fails if a member of the configuration is misplaced. Null counts as absent.
     pub fn check(self, body: &[u8]) -> Result<(), BadJson> {
         let (basin, stream) = match self {
-            Self::Stream => (None, ""),
+            Self::Stream | Self::StreamChange => (None, ""),
             Self::WrappedStream => (None, "config."),
             Self::Basin => (Some(""), "default_stream_config."),
             Self::WrappedBasin => (Some("config."), "config.default_stream_config."),
         };
-        match parse_optional::<Members>(body)?.and_then(|members| members.misplaced("", basin, stream)) {
+        let mut members = parse_optional::<Members>(body)?;
+        if let (Self::StreamChange, Some(members)) = (self, &mut members) {
+            members.queue = None;
+        }
+        match members.and_then(|members| members.misplaced("", basin, stream)) {
             Some(why) => Err(BadJson(Error::custom(why))),
             None => Ok(()),
         }
@@ -47,6 +53,7 @@ struct Members {
     delete_on_empty: Option<IgnoredAny>,
     watch: Option<IgnoredAny>,
     queue: Option<IgnoredAny>,
+    max_attempts: Option<IgnoredAny>,
 }
 
 impl Members {
@@ -60,7 +67,13 @@ impl Members {
         let kind = self.watch.map(|_| "watch").or(self.queue.map(|_| "queue"));
         if let Some(kind) = kind.filter(|_| (path, stream) != ("", "config.")) {
             return Some(format!(
-                "`{path}{kind}` is misplaced: it belongs beside `stream` in POST /v1/streams, and cannot change later"
+                "`{path}{kind}` is misplaced: it belongs beside `stream` in POST /v1/streams, and only a queue's \
+                 `max_attempts` can change later, with PATCH"
+            ));
+        }
+        if self.max_attempts.is_some() {
+            return Some(format!(
+                "`{path}max_attempts` is misplaced: move it to `queue.max_attempts`"
             ));
         }
         let members = [

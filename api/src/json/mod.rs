@@ -44,8 +44,8 @@ pub use import::{
 pub use layout::ConfigLayout;
 pub use queue::{
     AckRequest, ClaimRequest, Claimed, ExpectedPosition, ExtendRequest, FailRequest, InvalidLease, Lease,
-    ListQueuedResponse, QueueCounts, QueueSpec, QueueStatus, QueuedStream, RefusedSeek, SeekRefusal,
-    SeekRequest, SeekResponse, SeekTarget,
+    ListQueuedResponse, QueueCounts, QueueReconfiguration, QueueSpec, QueueStatus, QueuedStream, RefusedSeek,
+    SeekRefusal, SeekRequest, SeekResponse, SeekTarget, alarm_time,
 };
 pub use read::{ReadBatch, SequencedRecord, first_binary_record, write_claimed, write_read_batch};
 pub use resource::{

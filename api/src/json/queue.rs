@@ -8,14 +8,17 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 use crate::id::StreamId;
-use crate::limits::QUEUE_ATTEMPTS_DEFAULT;
+use crate::limits::{ALARM_AHEAD_MAX, ALARM_AHEAD_MIN, QUEUE_ATTEMPTS_DEFAULT, QUEUE_SUFFIX_LEN_MAX};
 use crate::name::StreamName;
-use crate::position::SeqNum;
+use crate::position::{SeqNum, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a queue: an object with a `prefix`")]
 pub struct QueueSpec {
     pub prefix: String,
+    /// Only names that also end with this are delivered.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub suffix: String,
     /// A stream is parked after this many failures without progress.
     #[serde(default = "attempts_default")]
     pub max_attempts: u32,
@@ -28,11 +31,47 @@ fn attempts_default() -> u32 {
 impl QueueSpec {
     pub fn validate(&self) -> Result<(), String> {
         StreamName::check_prefix(&self.prefix).map_err(|error| format!("invalid queue prefix: {error}"))?;
-        if self.max_attempts == 0 {
-            return Err("a queue's max_attempts must be at least 1 (got 0)".into());
+        if self.suffix.len() > QUEUE_SUFFIX_LEN_MAX {
+            let len = self.suffix.len();
+            return Err(format!(
+                "a queue's suffix must be at most {QUEUE_SUFFIX_LEN_MAX} bytes (got {len})"
+            ));
         }
-        Ok(())
+        Self::check_max_attempts(self.max_attempts)
     }
+
+    pub fn check_max_attempts(max_attempts: u32) -> Result<(), String> {
+        match max_attempts {
+            0 => Err("a queue's max_attempts must be at least 1 (got 0)".into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The member `queue` of `PATCH /streams/{queue}`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "an object with `max_attempts`, which is all that a queue can change"
+)]
+pub struct QueueReconfiguration {
+    pub max_attempts: u32,
+}
+
+/// The time at which a requested alarm is stored.
+pub fn alarm_time(requested: Timestamp, now: Timestamp) -> Result<Timestamp, String> {
+    const IN_MILLISECONDS_MIN: Timestamp = 1_000_000_000_000;
+    if requested < IN_MILLISECONDS_MIN {
+        return Err(format!(
+            "alarm_at must be in milliseconds since 1970, not seconds or a duration (got {requested})"
+        ));
+    }
+    if requested > now.saturating_add(ALARM_AHEAD_MAX.as_millis() as u64) {
+        return Err(format!(
+            "alarm_at must be at most 366 days ahead (got {requested}; it is now {now})"
+        ));
+    }
+    Ok(requested.max(now + ALARM_AHEAD_MIN.as_millis() as u64))
 }
 
 /// The right to move one stream's position. Its text is short enough for a fencing token.
@@ -85,13 +124,16 @@ impl From<Lease> for String {
 }
 
 /// `POST /streams/{queue}/claim`; the body may be missing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct ClaimRequest {
     /// In seconds.
     pub wait: Option<u32>,
     pub lease_secs: Option<u32>,
     pub count: Option<u32>,
+    /// A label for the queue's list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub worker: Option<String>,
     /// A larger job is left to another claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<u32>,
@@ -115,6 +157,18 @@ pub struct Claimed {
     pub skipped: u64,
     /// The delivery includes the stream's close.
     pub closed: bool,
+    /// The cluster's time at the claim. `None` below cluster version 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub now: Option<Timestamp>,
+    /// The stream's alarm. If it is at or before `now`, acknowledging this job consumes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarm_at: Option<Timestamp>,
+}
+
+impl Claimed {
+    pub fn has_due_alarm(&self) -> bool {
+        self.alarm_at.zip(self.now).is_some_and(|(at, now)| at <= now)
+    }
 }
 
 /// `POST /streams/{queue}/ack`
@@ -123,6 +177,9 @@ pub struct Claimed {
 pub struct AckRequest {
     pub lease: Lease,
     pub next: SeqNum,
+    /// Asks for a job at this time, unless the stream has an earlier alarm.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarm_at: Option<Timestamp>,
 }
 
 /// `POST /streams/{queue}/extend`
@@ -139,6 +196,9 @@ pub struct ExtendRequest {
 pub struct FailRequest {
     pub lease: Lease,
     pub error: Option<String>,
+    /// Replaces the delay before the next attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_secs: Option<u32>,
 }
 
 /// `POST /streams/{queue}/seek`
@@ -149,6 +209,9 @@ pub struct SeekRequest {
     /// Only with exactly one stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expected: Option<ExpectedPosition>,
+    /// Ends leases instead of refusing their streams.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// The values of a [`QueuedStream`]. If they have changed, a seek fails with `position_changed`.
@@ -165,6 +228,9 @@ pub struct SeekTarget {
     pub stream: StreamName,
     /// `None` keeps the position.
     pub next: Option<SeqNum>,
+    /// As in [`AckRequest`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarm_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -224,12 +290,15 @@ words! {
 }
 
 /// A page of `GET /streams/{queue}/watched`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ListQueuedResponse {
     pub counts: QueueCounts,
     /// Records that were removed before they were handled, since the queue's creation.
     #[serde(default)]
     pub skipped: u64,
+    /// How long the oldest work has waited for a worker; 0 if none waits.
+    #[serde(default)]
+    pub oldest_wait_secs: u64,
     pub streams: Vec<QueuedStream>,
     /// The `start_after` of the next page; `None` on the last one.
     pub next_start_after: Option<String>,
@@ -267,6 +336,17 @@ pub struct QueuedStream {
     pub attempts: u32,
     /// Of the last of them.
     pub error: Option<String>,
+    /// The label of the latest lease since the last progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub worker: Option<String>,
+    /// The start of the state, if it is known and the stream is not idle.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+    /// The end of a lease or delay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarm_at: Option<Timestamp>,
 }
 
 #[cfg(test)]
@@ -275,6 +355,22 @@ mod tests {
 
     use super::*;
     use crate::name::FencingToken;
+
+    #[test]
+    fn an_alarm_is_in_milliseconds_and_from_a_second_to_a_year_ahead() {
+        const NOW: u64 = 1_800_000_000_000;
+        const LAST: u64 = NOW + 366 * 86_400_000;
+        for (requested, stored) in [(NOW - 5000, NOW + 1000), (NOW + 1001, NOW + 1001), (LAST, LAST)] {
+            assert_eq!(alarm_time(requested, NOW), Ok(stored));
+        }
+        for (requested, cause) in [
+            (NOW / 1000, "milliseconds"),
+            (LAST + 1, "366 days"),
+            (u64::MAX, "366 days"),
+        ] {
+            assert!(alarm_time(requested, NOW).unwrap_err().contains(cause));
+        }
+    }
 
     proptest! {
         #[test]

@@ -140,6 +140,9 @@ pub struct StreamSummary {
     pub closed: bool,
     /// The class that appends are written with, which may differ from the configured one.
     pub storage_class: ClassName,
+    /// The queues that deliver it, as far as the caller may list them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<StreamName>,
 }
 
 /// `GET /locations/default`, and an item of `GET /locations`.

@@ -1,5 +1,6 @@
 //! Queues: creating one, and the single requests of a worker.
 
+mod job;
 mod steer;
 mod work;
 #[doc(hidden)]
@@ -9,16 +10,19 @@ use std::time::Duration;
 
 use millrace_api::grpc::{
     self, AckRequest, ClaimAck, ClaimRequest, ClaimResponse, ExtendRequest, FailRequest,
+    ReconfigureStreamRequest,
 };
 use millrace_api::limits::{CLAIM_WAIT_DEFAULT, QUEUE_ERROR_LEN_MAX, attempt_timeout};
 
+pub use self::job::Job;
 pub use self::steer::{QueuePage, QueuedStream, StreamState};
 pub use self::work::WorkOptions;
+use self::worker::Ack;
 use crate::basin::request_token;
 use crate::info::was_missing;
 use crate::retry::Safety;
 use crate::stream::SERVER_WAIT_MAX;
-use crate::{Basin, Error, ListOptions, ReadBatch, SeqNum, SequencedRecord, Stream, StreamConfig, rpc};
+use crate::{Basin, Error, ListOptions, SeqNum, Stream, StreamConfig, rpc};
 
 /// A handle to a queue, with which a pool of workers handles every new record under a prefix, each stream in order.
 /// Created by [`Basin::queue`], and cheap to clone.
@@ -29,12 +33,14 @@ use crate::{Basin, Error, ListOptions, ReadBatch, SeqNum, SequencedRecord, Strea
 pub struct Queue {
     basin: Basin,
     stream: Stream,
+    worker: Option<String>,
 }
 
 /// The settings of a new queue. A prefix converts into this.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueConfig {
     prefix: String,
+    suffix: String,
     max_attempts: Option<u32>,
 }
 
@@ -43,8 +49,15 @@ impl QueueConfig {
     pub fn new(prefix: impl Into<String>) -> Self {
         Self {
             prefix: prefix.into(),
+            suffix: String::new(),
             max_attempts: None,
         }
+    }
+
+    /// Delivers only the names that also end with `suffix`, of at most 64 bytes. Needs cluster version 7.
+    pub fn suffix(mut self, suffix: impl Into<String>) -> Self {
+        self.suffix = suffix.into();
+        self
     }
 
     /// Parks a stream after this many failures without progress. Default: 20.
@@ -88,46 +101,6 @@ impl ClaimOptions {
     }
 }
 
-/// The next records of one stream, and the lease on it.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub struct Job {
-    /// The stream's name, as the worker's token sees it.
-    pub stream: String,
-    /// With the name and a sequence number, it identifies a record, also after a deletion or a restore.
-    pub tag: String,
-    /// The records, without commands. It can be empty, as when the job only reports `skipped` or `closed`.
-    pub records: Vec<SequencedRecord>,
-    /// The position that acknowledges the whole job.
-    pub next: SeqNum,
-    /// Identifies the lease. It is also a valid [`FencingToken`](crate::FencingToken).
-    pub lease: String,
-    /// 1, plus the failures since the stream's last progress.
-    pub attempt: u32,
-    /// The number of records, other than commands, that were trimmed or had expired before they could be delivered.
-    pub skipped: u64,
-    /// Whether the stream was [closed](Stream::close) after these records.
-    pub closed: bool,
-}
-
-impl Job {
-    fn of(reply: ClaimResponse) -> Result<Option<Self>, Error> {
-        if reply.lease.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(Self {
-            stream: reply.stream,
-            tag: reply.tag,
-            records: ReadBatch::decode(reply.batch)?.into_records(),
-            next: reply.next,
-            lease: reply.lease,
-            attempt: reply.attempt,
-            skipped: reply.skipped,
-            closed: reply.closed,
-        }))
-    }
-}
-
 impl Basin {
     /// Returns a handle to a queue. This makes no request. A queue is a stream of the basin, so [`Stream::delete`]
     /// deletes it.
@@ -138,6 +111,7 @@ impl Basin {
         Ok(Queue {
             basin: self.clone(),
             stream: self.stream(name)?,
+            worker: None,
         })
     }
 }
@@ -151,6 +125,15 @@ impl Queue {
         }
     }
 
+    /// Sets the label, of at most 64 bytes, by which [`list`](Self::list) names this worker. Default: its token's ID, or
+    /// without tokens its address.
+    pub fn with_worker_label(self, label: impl Into<String>) -> Self {
+        Self {
+            worker: Some(label.into()),
+            ..self
+        }
+    }
+
     /// Returns the queue's name.
     pub fn name(&self) -> &str {
         self.stream.name()
@@ -159,29 +142,60 @@ impl Queue {
     /// Creates the queue. It delivers the records that are appended from now on.
     ///
     /// # Errors
-    /// As for [`Stream::create`], and `invalid` below cluster version 6. A release without queues creates a plain stream,
-    /// and this fails with [`Error::Corrupt`].
+    /// As for [`Stream::create`], and `invalid` below cluster version 6. A release without queues or suffixes
+    /// creates another stream than was asked for, and this fails with [`Error::Corrupt`].
     pub async fn create(&self, config: impl Into<QueueConfig>) -> Result<(), Error> {
-        let QueueConfig { prefix, max_attempts } = config.into();
+        let QueueConfig {
+            prefix,
+            suffix,
+            max_attempts,
+        } = config.into();
         let (token, queue) = (
             request_token(self.stream.shared()),
-            grpc::Queue { prefix, max_attempts },
+            grpc::Queue {
+                prefix,
+                max_attempts,
+                suffix: suffix.clone(),
+            },
         );
         let info = self
             .stream
             .create_as(StreamConfig::default(), token, None, Some(queue))
             .await?;
-        let why = "the server does not support queues and created a plain stream; delete it";
-        info.queue_prefix.map(drop).ok_or_else(|| Error::corrupt(why))
+        let why = match info.queue_suffix {
+            Some(created) if created == suffix => return Ok(()),
+            Some(_) => "the server does not support suffixes and created a queue without one; delete it",
+            None => "the server does not support queues and created a plain stream; delete it",
+        };
+        Err(Error::corrupt(why))
+    }
+
+    /// Changes after how many failures without progress a stream is parked. Streams that are parked stay so. Needs
+    /// `reconfigure-stream` on the queue.
+    ///
+    /// # Errors
+    /// `invalid` below cluster version 7.
+    pub async fn set_max_attempts(&self, attempts: u32) -> Result<(), Error> {
+        let (basin, stream) = self.names();
+        let message = ReconfigureStreamRequest {
+            basin,
+            stream,
+            change: None,
+            max_attempts: Some(attempts),
+        };
+        let call = |channel, request| async move { rpc::basin(channel).reconfigure_stream(request).await };
+        let reply = self.stream.call(Safety::Idempotent, message, call).await?;
+        let why = "the server does not support changing max_attempts";
+        reply.max_attempts.map(drop).ok_or_else(|| Error::invalid(why))
     }
 
     /// Creates the queue and returns `true`, or leaves an existing queue unchanged and returns `false`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the existing stream is not a queue with this prefix.
+    /// [`Error::Invalid`] if the existing stream is not a queue with this prefix and suffix.
     pub async fn create_if_missing(&self, config: impl Into<QueueConfig>) -> Result<bool, Error> {
         let config = config.into();
-        let prefix = config.prefix.clone();
+        let (prefix, suffix) = (config.prefix.clone(), config.suffix.clone());
         if was_missing(self.create(config).await)? {
             return Ok(true);
         }
@@ -189,15 +203,15 @@ impl Queue {
             .basin
             .streams_page(ListOptions::default().prefix(self.name()).page_size(1))
             .await?;
-        if page
-            .items
-            .iter()
-            .any(|it| it.name == self.name() && it.queue_prefix.as_ref() == Some(&prefix))
-        {
+        if page.items.iter().any(|it| {
+            it.name == self.name()
+                && it.queue_prefix.as_ref() == Some(&prefix)
+                && it.queue_suffix.as_ref() == Some(&suffix)
+        }) {
             return Ok(false);
         }
         Err(Error::invalid(format!(
-            "stream {:?} exists, but is not a queue with the prefix {prefix:?}",
+            "stream {:?} exists, but is not a queue with the prefix {prefix:?} and the suffix {suffix:?}",
             self.name()
         )))
     }
@@ -213,25 +227,32 @@ impl Queue {
         Job::of(self.send_claim(options, wait, None).await?)
     }
 
-    /// Like [`ack`](Self::ack) and then [`claim`](Self::claim), in one request. It never waits for work, so claim again
-    /// after `None`.
+    /// Like [`ack_job`](Self::ack_job) and then [`claim`](Self::claim), in one request. It never waits for work, so claim
+    /// again after `None`.
     ///
     /// # Errors
-    /// As for [`ack`](Self::ack), but any error leaves open whether the position is committed.
-    pub async fn ack_and_claim(
+    /// As for [`ack_job`](Self::ack_job), but any error leaves open whether the position is committed.
+    pub async fn ack_and_claim(&self, job: &Job, options: ClaimOptions) -> Result<Option<Job>, Error> {
+        let (next, alarm_at) = (job.next, job.requests.alarm_at()?);
+        self.send_ack_and_claim(&job.lease, Ack { next, alarm_at }, options)
+            .await
+    }
+
+    async fn send_ack_and_claim(
         &self,
         lease: &str,
-        next: SeqNum,
+        ack: Ack,
         options: ClaimOptions,
     ) -> Result<Option<Job>, Error> {
-        let ack = ClaimAck {
+        let carried = ClaimAck {
             lease: lease.to_owned(),
-            next,
+            next: ack.next,
+            alarm_at: ack.alarm_at,
         };
-        let reply = self.send_claim(options, Duration::ZERO, Some(ack)).await?;
+        let reply = self.send_claim(options, Duration::ZERO, Some(carried)).await?;
         // A node of the previous release ignores the field.
         if !reply.acked {
-            self.ack(lease, next).await?;
+            self.ack_within(Duration::MAX, lease, ack).await?;
         }
         Job::of(reply)
     }
@@ -256,6 +277,7 @@ impl Queue {
             count: options.count,
             ack,
             max_bytes: None,
+            worker: self.worker.clone(),
         };
         let call = |channel, request| async move {
             rpc::queue(channel)
@@ -267,21 +289,39 @@ impl Queue {
     }
 
     /// Commits `next` as the stream's position, and ends the lease. That is usually [`Job::next`], but it can be anywhere
-    /// up to the stream's tail. If it is the committed position, the job has [failed](Self::fail).
+    /// up to the stream's tail. If it is the committed position and no alarm was due, the job has [failed](Self::fail).
+    /// To store an alarm, use [`ack_job`](Self::ack_job).
     ///
     /// # Errors
     /// `lease_lost` if the lease has ended. If [`Error::may_have_happened`] is true, this call may have ended it.
     pub async fn ack(&self, lease: &str, next: SeqNum) -> Result<(), Error> {
-        self.ack_within(Duration::MAX, lease, next).await
+        self.ack_within(Duration::MAX, lease, Ack { next, alarm_at: None })
+            .await
     }
 
-    async fn ack_within(&self, limit: Duration, lease: &str, next: SeqNum) -> Result<(), Error> {
+    /// Like [`ack`](Self::ack) with [`Job::next`], and stores the job's [alarm](Job::set_alarm) in the same step.
+    ///
+    /// # Errors
+    /// As for [`ack`](Self::ack). [`Error::Invalid`] if the alarm's time is invalid, or the cluster has no alarms.
+    pub async fn ack_job(&self, job: &Job) -> Result<(), Error> {
+        let (next, alarm_at) = (job.next, job.requests.alarm_at()?);
+        self.ack_within(Duration::MAX, &job.lease, Ack { next, alarm_at })
+            .await
+    }
+
+    async fn ack_within(
+        &self,
+        limit: Duration,
+        lease: &str,
+        Ack { next, alarm_at }: Ack,
+    ) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let message = AckRequest {
             basin,
             queue,
             lease: lease.to_owned(),
             next,
+            alarm_at,
         };
         let call = |channel, request| async move { rpc::queue(channel).ack(request).await };
         self.stream
@@ -320,10 +360,22 @@ impl Queue {
     /// # Errors
     /// As for [`ack`](Self::ack).
     pub async fn fail(&self, lease: &str, error: &str) -> Result<(), Error> {
-        self.fail_within(Duration::MAX, lease, error).await
+        self.fail_within(Duration::MAX, lease, error, None).await
     }
 
-    async fn fail_within(&self, limit: Duration, lease: &str, error: &str) -> Result<(), Error> {
+    /// Like [`fail`](Self::fail), with the job's [delay](Job::retry_after).
+    pub async fn fail_job(&self, job: &Job, error: &str) -> Result<(), Error> {
+        self.fail_within(Duration::MAX, &job.lease, error, job.requests.retry_secs())
+            .await
+    }
+
+    async fn fail_within(
+        &self,
+        limit: Duration,
+        lease: &str,
+        error: &str,
+        retry_secs: Option<u32>,
+    ) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let error = error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned();
         let message = FailRequest {
@@ -331,6 +383,7 @@ impl Queue {
             queue,
             lease: lease.to_owned(),
             error,
+            retry_secs,
         };
         let call = |channel, request| async move { rpc::queue(channel).fail(request).await };
         self.stream

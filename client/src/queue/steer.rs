@@ -1,10 +1,12 @@
 //! Inspecting a queue, and moving its positions.
 
+use std::time::Duration;
+
 use millrace_api::grpc::{ExpectedPosition, ListQueuedRequest, SeekRequest, SeekTarget};
 
 use super::Queue;
 use crate::retry::Safety;
-use crate::{Error, SeqNum, rpc};
+use crate::{Error, SeqNum, Timestamp, rpc};
 
 /// The state of a stream in a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -12,7 +14,7 @@ use crate::{Error, SeqNum, rpc};
 pub enum StreamState {
     /// All its records are acknowledged.
     Idle,
-    /// It waits for a worker, also after its lease or delay has ended.
+    /// It waits for a worker, also after its lease or delay has ended or its alarm is due.
     Ready,
     /// A worker has it.
     Leased,
@@ -54,6 +56,14 @@ pub struct QueuedStream {
     pub attempts: u32,
     /// The error of the last of them.
     pub error: Option<String>,
+    /// The [label](Queue::with_worker_label) of its latest worker since its last progress.
+    pub worker: Option<String>,
+    /// The start of its state, in milliseconds since the Unix epoch. `None` if it is idle, or that is unknown.
+    pub since: Option<Timestamp>,
+    /// The end of its lease or delay.
+    pub until: Option<Timestamp>,
+    /// The time of its [alarm](crate::Job::set_alarm).
+    pub alarm_at: Option<Timestamp>,
 }
 
 /// The result of [`Queue::list`]. The counts are those of the whole queue.
@@ -70,6 +80,8 @@ pub struct QueuePage {
     pub parked: u64,
     /// The number of records that were removed before a worker had handled them, since the queue's creation.
     pub skipped: u64,
+    /// How long the oldest work has waited for a worker.
+    pub oldest_wait: Duration,
     /// The streams of this page. It can be empty although more follow.
     pub streams: Vec<QueuedStream>,
     /// The `start_after` of the next page, or `None` on the last one.
@@ -102,6 +114,10 @@ impl Queue {
                 tail: it.tail,
                 attempts: it.attempts,
                 error: it.error,
+                worker: it.worker,
+                since: it.since,
+                until: it.until,
+                alarm_at: it.alarm_at,
             })
         });
         Ok(QueuePage {
@@ -110,6 +126,7 @@ impl Queue {
             delayed: page.delayed,
             parked: page.parked,
             skipped: page.skipped,
+            oldest_wait: Duration::from_secs(page.oldest_wait_secs),
             streams: streams.collect::<Result<_, Error>>()?,
             next_start_after: page.next_start_after,
         })
@@ -121,7 +138,13 @@ impl Queue {
     /// # Errors
     /// [`Error::Invalid`] if the stream does not exist, a worker has it, or `next` is beyond its tail.
     pub async fn seek(&self, stream: &str, next: Option<SeqNum>) -> Result<(), Error> {
-        self.seek_expecting(stream, next, None).await
+        self.send_seek(stream, next, None, false).await
+    }
+
+    /// Like [`seek`](Self::seek), but ends the stream's lease if a worker has it. That worker may go on until its next
+    /// extension, but cannot acknowledge. Needs cluster version 7.
+    pub async fn seek_by_force(&self, stream: &str, next: Option<SeqNum>) -> Result<(), Error> {
+        self.send_seek(stream, next, None, true).await
     }
 
     /// Like [`seek`](Self::seek), but only if the stream and its position are still as they were listed. To skip the record
@@ -134,19 +157,21 @@ impl Queue {
             tag: stream.tag.clone(),
             next: stream.next,
         };
-        self.seek_expecting(&stream.name, next, Some(expected)).await
+        self.send_seek(&stream.name, next, Some(expected), false).await
     }
 
-    async fn seek_expecting(
+    async fn send_seek(
         &self,
         stream: &str,
         next: Option<SeqNum>,
         expected: Option<ExpectedPosition>,
+        force: bool,
     ) -> Result<(), Error> {
         let (basin, queue) = self.names();
         let streams = vec![SeekTarget {
             stream: stream.to_owned(),
             next,
+            alarm_at: None,
         }];
         let call = |channel, request| async move { rpc::queue(channel).seek(request).await };
         let reply = self
@@ -158,6 +183,7 @@ impl Queue {
                     queue,
                     streams,
                     expected,
+                    force,
                 },
                 call,
             )

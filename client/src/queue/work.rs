@@ -10,7 +10,7 @@ use futures::{FutureExt, TryStreamExt};
 use millrace_api::limits::LEASE_DEFAULT;
 use tokio::time::timeout;
 
-use super::worker::{self, HeldLease, LeaseRequest, STREAM_ERRORS, Worker};
+use super::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERRORS, Worker};
 use super::{ClaimOptions, Job, Queue};
 use crate::Error;
 use crate::retry::Backoff;
@@ -74,9 +74,9 @@ impl WorkOptions {
 impl Queue {
     /// Calls `handler` for every job, until the future is dropped.
     ///
-    /// `Ok` acknowledges the job. An error or a panic [fails](Self::fail) it, and is logged with `tracing`. The handler is
-    /// canceled if its lease is lost or it exceeds its timeout. All handlers and extensions run in the calling task, so
-    /// use `spawn_blocking` for work that blocks.
+    /// `Ok` acknowledges the job, and stores its [alarm](Job::set_alarm). An error or a panic [fails](Self::fail_job) it, and is
+    /// logged with `tracing`. The handler is canceled if its lease is lost or it exceeds its timeout. All handlers and
+    /// extensions run in the calling task, so use `spawn_blocking` for work that blocks.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -157,6 +157,7 @@ impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
     {
         let options = self.options;
         let (stream, lease, next) = (job.stream.clone(), job.lease.clone(), job.next);
+        let requests = job.requests.clone();
         if job.skipped > 0 {
             tracing::warn!(
                 stream,
@@ -191,12 +192,15 @@ impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
                 return None;
             }
         };
+        let invalid_alarm = |error: Error| ("the handler set an invalid alarm", error.to_string());
+        let result = result.and_then(|()| requests.alarm_at().map_err(invalid_alarm));
         let (reported, next_job) = match &result {
-            Ok(()) => held.ack_and_claim(next).await,
+            &Ok(alarm_at) => held.ack_and_claim(Ack { next, alarm_at }).await,
             Err((summary, error)) => {
                 tracing::warn!(stream, error, "the handler failed");
                 let error = if options.store_errors { error } else { *summary };
-                (held.report(LeaseRequest::Fail { error }).await, None)
+                let retry_secs = requests.retry_secs();
+                (held.report(LeaseRequest::Fail { error, retry_secs }).await, None)
             }
         };
         if let Err(error) = reported {
@@ -232,15 +236,19 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
         })
     }
 
-    async fn ack_and_claim(&self, lease: &str, next: u64) -> Result<Option<Job>, Error> {
-        self.queue.ack_and_claim(lease, next, self.claim_options()).await
+    async fn ack_and_claim(&self, lease: &str, ack: Ack) -> Result<Option<Job>, Error> {
+        self.queue
+            .send_ack_and_claim(lease, ack, self.claim_options())
+            .await
     }
 
     async fn send(&self, lease: &str, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {
         match request {
             LeaseRequest::Extend => self.queue.extend_within(limit, lease, self.options.lease).await,
-            LeaseRequest::Ack { next } => self.queue.ack_within(limit, lease, next).await,
-            LeaseRequest::Fail { error } => self.queue.fail_within(limit, lease, error).await,
+            LeaseRequest::Ack(ack) => self.queue.ack_within(limit, lease, ack).await,
+            LeaseRequest::Fail { error, retry_secs } => {
+                self.queue.fail_within(limit, lease, error, retry_secs).await
+            }
         }
     }
 

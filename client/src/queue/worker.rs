@@ -17,10 +17,16 @@ const IDLE_PAUSE: Duration = Duration::from_millis(50);
 pub const STREAM_ERRORS: [ErrorCode; 2] = [ErrorCode::BadHeader, ErrorCode::DecryptionFailed];
 
 #[derive(Clone, Copy)]
+pub struct Ack {
+    pub next: u64,
+    pub alarm_at: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
 pub enum LeaseRequest<'a> {
     Extend,
-    Ack { next: u64 },
-    Fail { error: &'a str },
+    Ack(Ack),
+    Fail { error: &'a str, retry_secs: Option<u32> },
 }
 
 #[allow(async_fn_in_trait)]
@@ -39,7 +45,7 @@ pub trait Worker {
     async fn claim(&self) -> Result<Option<Self::Job>, Self::Error>;
 
     /// One request that does not wait for work. On `Ok`, the acknowledgement is committed.
-    async fn ack_and_claim(&self, lease: &Self::Lease, next: u64) -> Result<Option<Self::Job>, Self::Error>;
+    async fn ack_and_claim(&self, lease: &Self::Lease, ack: Ack) -> Result<Option<Self::Job>, Self::Error>;
 
     /// Fails with a temporary error if an attempt takes longer than `limit`.
     async fn send(
@@ -129,16 +135,13 @@ impl<'a, W: Worker> HeldLease<'a, W> {
     ///
     /// If the combined request fails or is slow, the acknowledgement is also sent alone. A slow one is not canceled,
     /// because its job may be on the way.
-    pub async fn ack_and_claim(self, next: u64) -> (Result<(), String>, Option<W::Job>) {
+    pub async fn ack_and_claim(self, ack: Ack) -> (Result<(), String>, Option<W::Job>) {
         let (worker, lease, patience) = (self.worker, self.lease, self.limit.current);
-        let mut alone = pin!(self.report(LeaseRequest::Ack { next }));
+        let mut alone = pin!(self.report(LeaseRequest::Ack(ack)));
         if worker.stopped().now_or_never().is_some() {
             return (alone.await, None);
         }
-        let mut both = pin!(timeout(
-            worker.lease_duration(),
-            worker.ack_and_claim(lease, next)
-        ));
+        let mut both = pin!(timeout(worker.lease_duration(), worker.ack_and_claim(lease, ack)));
         let (answer, failure) = tokio::select! {
             biased;
             answer = &mut both => (answer, None),

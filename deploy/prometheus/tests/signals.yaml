@@ -194,6 +194,23 @@ tests:
         exp_samples: [{labels: '{alertname="MillraceQueueSkippedRecords",severity="warning",job="millrace"}', value: 1}]
       - {expr: *firing, eval_time: 70m}
 
+  - name: waiting work and parked streams alert once for a cluster
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'millrace_queue_oldest_wait_seconds{job="millrace",instance="a"}', values: 0+60x20 0x10}
+      - {series: 'millrace_queue_oldest_wait_seconds{job="millrace",instance="b"}', values: 0+60x20 0x10}
+      - {series: 'millrace_queue_streams{job="millrace",instance="a",state="parked"}', values: 0x6 1x13 0x10}
+      - {series: 'millrace_queue_streams{job="millrace",instance="a",state="ready"}', values: 9x31}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m}
+      - expr: *firing
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="MillraceQueueWaiting",severity="warning",job="millrace"}', value: 1}
+          - {labels: '{alertname="MillraceQueueParkedStreams",severity="warning",job="millrace"}', value: 1}
+      - {expr: *firing, eval_time: 23m}
+
   - name: saturation
     interval: 1m
     input_series:

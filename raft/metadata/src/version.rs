@@ -103,6 +103,9 @@ features! {
     QueueSkips since 7,
     /// A stream that a claim leaves to another one keeps its place in the queue.
     KeptTurns since 7,
+    /// Queues have alarms, suffixes, chosen delays and forced seeks, record their workers and times, and can change
+    /// `max_attempts`.
+    Alarms since 7,
     /// Owners answer at once only while their lease is fresh, so the leader expires a suspected one early.
     FreshLeases since 7,
 }

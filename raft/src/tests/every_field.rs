@@ -351,5 +351,6 @@ fn check_tables(codecs: &mut Codecs) {
     table::<QueueRows>(codecs, "QueueRow", (stream, StreamId(13)));
     table::<QueueTickets>(codecs, "QueueTicket", (stream, number));
     table::<QueueTimers>(codecs, "QueueTimer", (stream, number, StreamId(13)));
+    table::<QueueAlarms>(codecs, "QueueTimer", (stream, number, StreamId(13)));
     table::<BasinBytes>(codecs, "BasinBytes", basin);
 }

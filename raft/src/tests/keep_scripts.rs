@@ -85,17 +85,20 @@ fn queue() -> Script {
         lease,
         error: "no".into(),
         tail: Some(5),
+        delay_ms: None,
     };
     let ends = [
         QueueChange::Ack {
             lease,
             next: 2,
             tail: None,
+            alarm_ms: None,
         },
         QueueChange::Ack {
             lease,
             next: 2,
             tail: Some(5),
+            alarm_ms: None,
         },
         fail.clone(),
         fail,
@@ -106,6 +109,7 @@ fn queue() -> Script {
                 nonce,
                 lease_ms: 1000,
                 job_len: 3,
+                worker: String::new(),
             },
             end,
         ];

@@ -13,6 +13,14 @@ pub fn mistake_in_path(prefix: &str, basin: &str) -> Option<String> {
     explain(prefix, Some(basin), &format!("{basin}/"))
 }
 
+/// Why a queue's suffix is probably a mistake.
+pub fn mistake_in_suffix(suffix: &str) -> Option<String> {
+    let (_, meant) = suffix.rsplit_once('*')?;
+    Some(format!(
+        "the suffix {suffix:?} is taken literally, including the '*'; did you mean {meant:?}?"
+    ))
+}
+
 fn explain(prefix: &str, basin: Option<&str>, before: &str) -> Option<String> {
     let path = prefix.strip_prefix("s2://").unwrap_or(prefix);
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
@@ -55,6 +63,8 @@ mod tests {
                 .unwrap()
                 .ends_with("\"my-basin/p\"?")
         );
+        assert!(mistake_in_suffix("*.chat").unwrap().ends_with("\".chat\"?"));
+        assert_eq!(mistake_in_suffix(".chat"), None);
         for right in ["", "logs/", "my-basin-logs/", "other-basin/logs/"] {
             assert_eq!(mistake(right, Some("my-basin")), None);
         }

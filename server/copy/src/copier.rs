@@ -40,6 +40,8 @@ pub struct Copier {
     pub target_has_watches: bool,
     pub watches: Mutex<Vec<watches::Pending>>,
     pub target_has_queues: bool,
+    /// Whether the source's queues can have alarms and suffixes, and the target's cannot.
+    pub only_source_has_alarms: bool,
     pub queues: Mutex<Vec<queues::Pending>>,
     /// The streams that this run opens. It is kept only if there are queues.
     pub opened: Mutex<Option<HashSet<(BasinName, StreamName)>>>,
@@ -101,6 +103,7 @@ impl Copier {
             target_has_watches: false,
             watches: Mutex::default(),
             target_has_queues: false,
+            only_source_has_alarms: false,
             queues: Mutex::default(),
             opened: Mutex::default(),
             selection: Selection {
@@ -121,8 +124,10 @@ impl Copier {
         copier.target_has_watches = support.is_some_and(|it| it.watches_enabled);
         copier.target_has_queues = support.is_some_and(|it| it.queues_enabled);
         copier.target_has_durable = support.is_some_and(|it| it.durable_streams_enabled);
+        let target_has_alarms = support.is_some_and(|it| it.alarms_enabled);
         if mode != Mode::Abandon {
             let support = copier.support(&copier.source).await?;
+            copier.only_source_has_alarms = !target_has_alarms && support.is_some_and(|it| it.alarms_enabled);
             copier.source_has_durable = support.is_some_and(|it| it.durable_streams_enabled);
         }
         Ok(copier)

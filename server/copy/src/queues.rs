@@ -1,5 +1,5 @@
 //! Queues move during the cut-over. Each is created before the streams open, so that it misses no new record, and gets the
-//! source's positions afterwards.
+//! source's positions and alarms afterwards.
 
 use std::collections::HashSet;
 
@@ -36,6 +36,12 @@ pub async fn visit(copier: &Copier, job: &Job, spec: &QueueSpec, step: Step) -> 
         name: job.pair.name.clone(),
         spec: spec.clone(),
     };
+    if copier.only_source_has_alarms && (!spec.suffix.is_empty() || has_alarms(copier, &queue).await?) {
+        return Err(Error::Permanent(
+            "the stream is a queue with a suffix or alarms, which needs a target at cluster version 7; upgrade the \
+             target and finalize its upgrade, or leave the queue out with --exclude".to_owned(),
+        ));
+    }
     let exists = exists(copier, &queue).await?;
     if step == Step::Check {
         // Fails early if the token may not read the positions.
@@ -54,6 +60,20 @@ pub async fn visit(copier: &Copier, job: &Job, spec: &QueueSpec, step: Step) -> 
     })
 }
 
+/// Whether a stream that is copied has an alarm at the source.
+async fn has_alarms(copier: &Copier, Pending { basin, name, .. }: &Pending) -> Result<bool> {
+    let (source, mut after) = (StreamApi::new(&copier.source, basin, name), Some(String::new()));
+    while let Some(start) = after {
+        let page = source.queued(None, "", &start, SEEK_STREAMS_MAX).await?;
+        let mut alarms = page.streams.iter().filter(|it| it.alarm_at.is_some());
+        if alarms.any(|it| copier.selection.has_stream(basin, &it.stream)) {
+            return Ok(true);
+        }
+        after = page.next_start_after;
+    }
+    Ok(false)
+}
+
 /// Fails if another stream has the queue's name at the target.
 async fn exists(copier: &Copier, Pending { basin, name, spec }: &Pending) -> Result<bool> {
     match copier
@@ -62,7 +82,12 @@ async fn exists(copier: &Copier, Pending { basin, name, spec }: &Pending) -> Res
         .await?
         .filter(|it| it.deleted_at.is_none())
     {
-        Some(info) if info.queue.as_ref().is_none_or(|it| it.prefix != spec.prefix) => {
+        Some(info)
+            if info
+                .queue
+                .as_ref()
+                .is_none_or(|it| (&it.prefix, &it.suffix) != (&spec.prefix, &spec.suffix)) =>
+        {
             Err(foreign(copier, "that is not the same queue"))
         }
         found => Ok(found.is_some()),
@@ -143,7 +168,11 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
         // A listed tail may be too low if its owner is slow, so streams that look idle get their positions too.
         let mut targets = Vec::new();
         for QueuedStream {
-            stream, next, tail, ..
+            stream,
+            next,
+            tail,
+            alarm_at,
+            ..
         } in page.streams
         {
             if !copier.selection.has_stream(basin, &stream) {
@@ -153,15 +182,16 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
                 targets.push(SeekTarget {
                     stream,
                     next: Some(next),
+                    alarm_at,
                 });
-            } else if next < tail {
+            } else if next < tail || alarm_at.is_some() {
                 left += 1;
                 if examples.len() < EXAMPLES_MAX {
                     examples.push(format!("{stream:?} from record {next}"));
                 }
             }
         }
-        let refused = copier.retry(|| target.seek(&targets, None)).await?.refused;
+        let refused = copier.retry(|| target.seek(&targets, None, false)).await?.refused;
         if let Some(refused) = refused.iter().find(|it| it.reason != SeekRefusal::NotFound) {
             let (stream, reason) = (&refused.stream, refused.reason.as_str());
             return Err(Error::Permanent(format!(
@@ -175,9 +205,9 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
     }
     if left > 0 {
         copier.progress.note(&format!(
-            "warning: the queue {basin}/{name} has unhandled records in {left} streams that this run did not open, such as \
+            "warning: the queue {basin}/{name} has unhandled records or alarms in {left} streams that this run did not open, such as \
              {}; unless an earlier run has copied their positions, set them at the target with \
-             `millrace seek`",
+             `millrace seek`, and their alarms with the API's `seek`",
             examples.join(", ")
         ));
     }

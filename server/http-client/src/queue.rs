@@ -48,10 +48,15 @@ impl StreamApi {
         &self,
         streams: &[SeekTarget],
         expected: Option<&ExpectedPosition>,
+        force: bool,
     ) -> Result<SeekResponse> {
         let (streams, expected) = (streams.to_vec(), expected.cloned());
         self.request(Method::POST, "/seek")
-            .json(&SeekRequest { streams, expected })
+            .json(&SeekRequest {
+                streams,
+                expected,
+                force,
+            })
             .call()
             .await
     }

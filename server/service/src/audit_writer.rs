@@ -178,7 +178,7 @@ pub async fn configure(
     }
     if change != StreamReconfiguration::default() {
         frontend
-            .reconfigure_stream(RequestContext::internal(), basin, &stream, change.into())
+            .reconfigure_stream(RequestContext::internal(), basin, &stream, change.into(), None)
             .await?;
     }
     Ok(())

@@ -72,6 +72,14 @@ impl Metadata {
         }))
     }
 
+    /// Refuses a request for `what` unless the cluster's version has the feature.
+    pub async fn require_feature(&self, what: &str, feature: Feature) -> Result<(), ServiceError> {
+        if self.has_feature(feature).await? {
+            return Ok(());
+        }
+        Err(ServiceError::invalid(needs_feature(what, feature)))
+    }
+
     /// Whether the cluster's version has the feature.
     pub async fn has_feature(&self, feature: Feature) -> Result<bool, ServiceError> {
         let version = || {
@@ -143,7 +151,7 @@ pub(crate) fn change_error(error: &MetaError) -> ServiceError {
     ServiceError::new(code, error.to_string())
 }
 
-pub(crate) fn needs_feature(what: &str, feature: Feature) -> String {
+fn needs_feature(what: &str, feature: Feature) -> String {
     let since = feature.since();
     format!(
         "{what} needs version {since} of the cluster: once every node runs a release that supports it, finalize \

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use millrace_api::json::Lease;
 use millrace_api::position::SeqNum;
@@ -52,6 +53,8 @@ pub(crate) struct QueueInbox {
     pub arrived: Notify,
     /// Proposed items, by [`QueueChange::kind`].
     pub proposed: [Counter; QueueChange::KINDS.len()],
+    /// Of all queues, as last measured.
+    pub oldest_wait_ms: AtomicU64,
     /// The nonces of the leases that have an [`ExemptExtension`].
     exempt: Mutex<BTreeSet<u64>>,
     /// Canceled at the end of the dispatcher's next round.

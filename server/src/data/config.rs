@@ -98,6 +98,7 @@ impl ConfigArgs {
 
     fn stream_fields(&self) -> StreamReconfiguration {
         StreamReconfiguration {
+            queue: None,
             storage_class: self.storage_class.clone().unwrap_or_default(),
             retention_policy: self.retention.unwrap_or_default(),
             timestamping: unless_empty(TimestampingReconfiguration {

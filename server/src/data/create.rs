@@ -68,6 +68,10 @@ pub struct CreateArgs {
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["content_type", "ttl", "expires_at", "watch"])]
     queue: Option<String>,
 
+    /// For a queue: deliver only the streams whose names also end with this, such as .chat
+    #[arg(long, value_name = "SUFFIX", requires = "queue")]
+    suffix: Option<String>,
+
     /// For a queue: park a stream after this many failures without progress
     #[arg(long, value_name = "COUNT", requires = "queue", default_value_t = QUEUE_ATTEMPTS_DEFAULT,
           value_parser = clap::value_parser!(u32).range(1..))]
@@ -142,6 +146,9 @@ pub async fn run(args: CreateArgs) -> Result<()> {
         if let Some(prefix) = &args.queue {
             text += &format!(", a queue for the prefix {prefix:?}");
         }
+        if let Some(suffix) = &args.suffix {
+            text += &format!(" and the suffix {suffix:?}");
+        }
         text += &args.config.durations();
     } else if !args.if_not_exists {
         return Err(Exit::Conflict.because(text));
@@ -151,6 +158,11 @@ pub async fn run(args: CreateArgs) -> Result<()> {
     {
         note(&format!(
             "millrace: warning: {mistake} A {kind}'s prefix cannot change, so delete the {kind} to correct it"
+        ));
+    }
+    if let Some(mistake) = args.suffix.as_deref().and_then(prefixes::mistake_in_suffix) {
+        note(&format!(
+            "millrace: warning: {mistake} A queue's suffix cannot change, so delete the queue to correct it"
         ));
     }
     let value = json!({"created": is_new});
@@ -216,6 +228,7 @@ async fn create_plain(args: &CreateArgs) -> Result<bool> {
     if let Some(prefix) = args.queue.clone() {
         body["queue"] = json!(QueueSpec {
             prefix,
+            suffix: args.suffix.clone().unwrap_or_default(),
             max_attempts: args.max_attempts
         });
     }
@@ -297,6 +310,15 @@ async fn require_coverage(args: &CreateArgs, path: &StreamPath, (kind, prefix): 
         .stream_info(&path.basin, &path.stream)
         .await?;
     if info.as_ref().and_then(coverage_of) == Some((kind, prefix)) {
+        let found = info
+            .and_then(|it| it.queue)
+            .map(|it| it.suffix)
+            .unwrap_or_default();
+        if found != args.suffix.as_deref().unwrap_or_default() {
+            return Err(Exit::Conflict.because(format!(
+                "queue {path} already exists, but has the suffix {found:?}"
+            )));
+        }
         return Ok(());
     }
     let differs = if args.queue.is_some() {

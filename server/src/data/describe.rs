@@ -1,5 +1,6 @@
 //! `millrace list` and `show`. A server without stream summaries leaves some values unknown.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -194,7 +195,8 @@ impl<'a> Pages<'a> {
 ///
 /// The record count includes fence, trim and close commands, and the last write is the last record's
 /// timestamp. With --json, timestamps are in Unix milliseconds. For a queue, it shows the counts and
-/// the first streams that have work, with their lag, attempts and errors.
+/// the first streams that have work, with their lag, attempts, workers and errors. For any other
+/// stream, it shows the same of its place in each queue.
 #[derive(Args)]
 pub struct ShowArgs {
     /// The basin or stream to show
@@ -268,11 +270,14 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
         },
     };
     let watch = info.as_ref().and_then(|it| it.watch.as_ref());
+    let states = super::queue::states_in(summary.map_or(&[], |it| &it.queues), stream).await;
     if json {
+        let queues = BTreeMap::from_iter(states);
         return print_json(&json!({
             "name": name, "created_at": created_at, "cipher": cipher, "config": config, "tail": tail,
             "summary": summary, "content_type": durable.content_type, "ttl_secs": durable.ttl_secs,
             "expires_at": durable.expires_at, "forked_from": durable.forked_from, "watch": watch,
+            "queues": queues,
         }));
     }
     let expiry = match info {
@@ -307,7 +312,16 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
         ),
         ("class in effect", summary.map(|it| it.storage_class.to_string())),
         ("encryption", cipher.map(encryption)),
-    ])
+    ])?;
+    let known = || {
+        states
+            .iter()
+            .filter_map(|(queue, it)| Some((queue, it.as_ref()?)))
+    };
+    match known().next() {
+        Some(_) => super::queue::print_table("QUEUE", known()),
+        None => Ok(()),
+    }
 }
 
 /// The retention of a basin's new streams.
@@ -378,6 +392,6 @@ fn last_write(tail: StreamPosition) -> Option<String> {
     (tail.timestamp > 0).then(|| time(tail.timestamp))
 }
 
-fn time(ms: u64) -> String {
+pub fn time(ms: u64) -> String {
     Rfc3339(ms - ms % 1000).to_string()
 }

@@ -1,19 +1,16 @@
-//! `millrace trim`, `close` and `delete`.
+//! `millrace trim` and `close`.
 
 use clap::Args;
 use millrace_api::command::{Command, close_record};
 use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::proto::{AppendInput, AppendRecord};
-use millrace_copy::Name;
 use millrace_http_client::Error;
 use millrace_server::times;
 use millrace_server_base::env::Env;
-use reqwest::Method;
 use serde_json::json;
 
-use super::args::{Position, StreamPath, described};
+use super::args::{Position, StreamPath};
 use super::connection::{Connection, Stream};
-use super::describe::Pages;
 use super::failure::{Exit, Failure, Result};
 use super::retry::at_most_once;
 use super::{confirm, confirm_and_explain, note};
@@ -142,59 +139,4 @@ async fn append_command(stream: &Stream, record: AppendRecord) -> Result<(), Err
         ..AppendInput::default()
     };
     at_most_once(async || stream.api.append(&input).await).await
-}
-
-/// Delete a stream with its records, or a basin
-#[derive(Args)]
-pub struct DeleteArgs {
-    /// The basin or stream to delete
-    #[arg(value_name = "BASIN[/STREAM]", value_parser = Name::parse)]
-    pub name: Name,
-
-    /// Delete a basin together with its streams
-    #[arg(long)]
-    recursive: bool,
-
-    /// Print JSON output
-    #[arg(long)]
-    json: bool,
-
-    #[command(flatten)]
-    pub connection: Connection,
-}
-
-pub async fn delete(args: DeleteArgs) -> Result<()> {
-    if let Some(path) = StreamPath::of(&args.name) {
-        if args.recursive {
-            return Err(Exit::Invalid.because("--recursive applies only to a basin"));
-        }
-        let stream = args.connection.stream(&path).await?;
-        at_most_once(async || stream.api.request(Method::DELETE, "").fetch().await).await?;
-    } else {
-        let (endpoint, basin) = (args.connection.endpoint().await?, &args.name.basin);
-        let has_streams = || {
-            Exit::Conflict.because(format!(
-                "basin {basin} has streams; pass --recursive to delete them with it"
-            ))
-        };
-        // Other servers ignore `if_empty`, which also finds streams outside the token's scope.
-        let mut pages = Pages::new(&endpoint, basin, "");
-        while !args.recursive
-            && let Some(streams) = pages.next().await?
-        {
-            if !streams.is_empty() {
-                return Err(has_streams());
-            }
-        }
-        let path = format!("basins/{basin}?if_empty={}", !args.recursive);
-        match at_most_once(async || endpoint.account(Method::DELETE, &path).fetch().await).await {
-            Err(error) if error.has_code(ErrorCode::ResourceAlreadyExists) => return Err(has_streams()),
-            deleted => deleted?,
-        };
-    }
-    confirm(
-        args.json,
-        &json!({"deleted": true}),
-        &format!("deleted {}", described(&args.name)),
-    )
 }

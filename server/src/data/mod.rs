@@ -10,6 +10,7 @@ mod config;
 mod connection;
 mod create;
 mod cursor;
+mod delete;
 mod describe;
 mod failure;
 mod json_line;
@@ -42,7 +43,7 @@ pub enum Command {
     Read(read::ReadArgs),
     Trim(manage::TrimArgs),
     Close(manage::CloseArgs),
-    Delete(manage::DeleteArgs),
+    Delete(delete::DeleteArgs),
     Work(queue::work::WorkArgs),
     Seek(queue::seek::SeekArgs),
 }
@@ -114,7 +115,7 @@ fn execute(command: Command) -> Result<()> {
                 Command::Read(args) => read::run(args).await,
                 Command::Trim(args) => manage::trim(args).await,
                 Command::Close(args) => manage::close(args).await,
-                Command::Delete(args) => manage::delete(args).await,
+                Command::Delete(args) => delete::run(args).await,
                 Command::Work(args) => queue::work::run(args).await,
                 Command::Seek(args) => queue::seek::run(args).await,
             }
@@ -161,4 +162,8 @@ fn confirm_and_explain(json: bool, value: &Value, text: &str) -> Result<()> {
 
 fn count_of_records(count: u64) -> String {
     format!("{count} record{}", if count == 1 { "" } else { "s" })
+}
+
+fn count_of_streams(count: usize) -> String {
+    format!("{count} stream{}", if count == 1 { "" } else { "s" })
 }

@@ -4,8 +4,8 @@ use clap::Args;
 use millrace_api::config::Patch;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    BasinConfig, BasinReconfiguration, DeleteOnEmptyReconfiguration, RetentionPolicy, StreamConfig,
-    StreamReconfiguration,
+    BasinConfig, BasinReconfiguration, DeleteOnEmptyReconfiguration, QueueReconfiguration, RetentionPolicy,
+    StreamConfig, StreamReconfiguration,
 };
 use millrace_api::limits::RETENTION_AGE_DEFAULT_SECS;
 use millrace_copy::Name;
@@ -38,6 +38,12 @@ pub struct UpdateArgs {
     #[command(flatten)]
     config: ConfigArgs,
 
+    /// For a queue: park a stream after this many failures without progress
+    ///
+    /// Streams that are parked stay so. If an init file has the queue, change it there too, because each start applies it.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    max_attempts: Option<u32>,
+
     // Options of `create`, which are parsed only to explain why they are refused.
     #[arg(long, aliases = ["ttl", "expires-at"], hide = true)]
     content_type: Vec<String>,
@@ -61,16 +67,27 @@ pub async fn run(args: UpdateArgs) -> Result<()> {
         ));
     }
     let change = args.config.for_basin();
-    if change == BasinReconfiguration::default() {
+    if args.max_attempts.is_some() && args.name.stream.is_none() {
+        return Err(Exit::Invalid.because("--max-attempts applies only to a queue"));
+    }
+    if change == BasinReconfiguration::default() && args.max_attempts.is_none() {
         return Err(Exit::Invalid.because("nothing to update; pass an option such as --retention 30d"));
     }
     let mut text = format!("updated {}{}", described(&args.name), args.config.durations());
     let is_reset = args.config.retention() == Patch::Clear;
     let config = if let Some(path) = StreamPath::of(&args.name) {
-        let change = args.config.for_stream()?;
+        let change = StreamReconfiguration {
+            queue: args
+                .max_attempts
+                .map(|max_attempts| QueueReconfiguration { max_attempts }),
+            ..args.config.for_stream()?
+        };
         let config = update_stream(&args.connection.stream(&path).await?, change, args.force).await?;
         if is_reset {
             text += &format!("; retention: {}", retention(&config));
+        }
+        if let Some(count) = args.max_attempts {
+            text += &format!("; max attempts: {count}");
         }
         json!(config)
     } else {

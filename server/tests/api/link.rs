@@ -269,10 +269,6 @@ async fn a_forwarded_claim_never_denies_the_ack_that_it_has_committed() {
     let linked = linked().await;
     for is_grpc in [false, true] {
         let api = queue_with_job(&linked).await;
-        let job = api
-            .ok(Call::Http(Method::POST, "/v1/streams/q/claim", json!({})))
-            .await;
-        linked.faults.loses_claim.store(true, Relaxed);
         if is_grpc {
             let policy = millrace_client::RetryPolicy {
                 attempts_max: 1,
@@ -281,11 +277,20 @@ async fn a_forwarded_claim_never_denies_the_ack_that_it_has_committed() {
             let client = millrace_client::Client::builder().endpoints([linked.member.url()]);
             let client = client.access_token(ROOT).retry(policy).build().unwrap();
             let queue = client.basin(&api.basin).unwrap().queue("q").unwrap();
-            let claimed = queue.ack_and_claim(job["lease"].as_str().unwrap(), 1, Default::default());
-            assert!(claimed.await.unwrap_err().may_have_happened());
+            let job = queue.claim(Default::default()).await.unwrap().unwrap();
+            linked.faults.loses_claim.store(true, Relaxed);
+            assert!(
+                queue
+                    .ack_and_claim(&job, Default::default())
+                    .await
+                    .unwrap_err()
+                    .may_have_happened()
+            );
         } else {
-            let claim = json!({"ack": {"lease": job["lease"], "next": 1}});
-            api.refuses(Call::Http(Method::POST, "/v1/streams/q/claim", claim), "other")
+            let claim = |body| Call::Http(Method::POST, "/v1/streams/q/claim", body);
+            let job = api.ok(claim(json!({}))).await;
+            linked.faults.loses_claim.store(true, Relaxed);
+            api.refuses(claim(json!({"ack": {"lease": job["lease"], "next": 1}})), "other")
                 .await;
         }
     }

@@ -191,7 +191,7 @@ impl Running {
         change(&mut request);
         let changed = self
             .frontend
-            .reconfigure_stream(internal(), &self.basin, stream, request.into());
+            .reconfigure_stream(internal(), &self.basin, stream, request.into(), None);
         changed.await.expect("the stream is reconfigured");
     }
 

@@ -174,9 +174,10 @@ class NodeTest(unittest.TestCase):
         streams = [{"stream": "logs/eu", "next": 0}, {"stream": "logs/none"}]
         self.assertEqual(len(self.call("seek", 200, {"streams": streams}, stream="jobs")["refused"]), 1)
         self.call("seek", 409, {"streams": streams[:1], "expected": {"tag": "0", "next": 0}}, stream="jobs")
-        job = self.call("claim", 200, {"wait": 20, "lease_secs": 60, "count": 1}, stream="jobs")
+        job = self.call("claim", 200, {"wait": 20, "lease_secs": 60, "count": 1, "worker": "w"}, stream="jobs")
         self.call("extend", 204, {"lease": job["lease"]}, stream="jobs")
-        self.call("ack", 204, {"lease": job["lease"], "next": job["next"]}, stream="jobs")
+        ack = {"lease": job["lease"], "next": job["next"], "alarm_at": job["now"] + 60_000}
+        self.call("ack", 204, ack, stream="jobs")
         self.call("fail", 409, {"lease": job["lease"]}, stream="jobs")
         self.call("fail", 204, {"lease": self.call("claim", stream="jobs")["lease"], "error": "no"}, stream="jobs")
         self.call("claim", 204, {"wait": 0}, stream="jobs")

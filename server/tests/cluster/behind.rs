@@ -164,6 +164,7 @@ async fn records_that_were_found_to_be_too_old_are_shown_by_no_owner_that_lags_b
         change: age,
         class_name: None,
         now_ms: None,
+        max_attempts: None,
     };
     cell.meta(leads).propose(reconfigure).await.unwrap();
     eventually("the record is too old", async || {

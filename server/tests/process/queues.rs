@@ -85,7 +85,11 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
     append(&server, "s1", "a").await?;
     server.kill().await?;
     let server = node.start().await?;
-    queue(&server)?.ack(&job.lease, job.next).await?;
+    let alarm_at = job.now.map(|now| now + 86_400_000);
+    job.set_alarm(alarm_at.unwrap());
+    queue(&server)?.ack_job(&job).await?;
+    let first_alarm =
+        async |server: &Server| anyhow::Ok(queue(server)?.list(None, "").await?.streams[0].alarm_at);
     let leased = claim(&server).await?;
     append(&server, "s2", "b").await?;
     let backups = format!("file://{}/backups", dir.display());
@@ -115,6 +119,7 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
         assert_eq!(refused.code(), Some("lease_lost"));
         append(&restored, "s3", "c").await?;
         assert_eq!(drain(&restored, 3).await?, ["a", "b", "c"]);
+        assert_eq!(first_alarm(&restored).await?, alarm_at);
     }
     restore(
         &Node::local(dir, "alone"),
@@ -130,6 +135,7 @@ async fn positions_survive_a_kill_restores_and_a_copy() -> Result<()> {
         .assert_ok();
     assert!(first.says("1 leased") && !first.says("unhandled"), "{first:?}");
     assert_eq!(drain(&target, 1).await?, ["a"]);
+    assert_eq!(first_alarm(&target).await?, alarm_at);
     // A later run moves only the position of the stream that it opens.
     let second = run(&mut millrace(&copy)).await.assert_ok();
     assert!(second.says("such as \"s1\" from record 1;"), "{second:?}");

@@ -173,7 +173,7 @@ impl Cell {
             self.use_streams(oracle, during).await?;
             if let Some(queues) = &self.world.queues {
                 queues
-                    .check_restored(&self.basin()?, &meta, during.end)
+                    .check_restored(&self.basin()?, &meta, during, &self.world)
                     .await
                     .context("queues")?;
             }

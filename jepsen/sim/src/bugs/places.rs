@@ -214,6 +214,15 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::QueueRetriesWholeJob
         | Bug::QueueStalledAckIsFree
         | Bug::QueueRestoreKeepsTag
+        | Bug::QueueFlushDropsAlarm
+        | Bug::QueueSeekDropsAlarm
+        | Bug::QueueRestoreDropsAlarm
+        | Bug::QueueAlarmConsumedEarly
+        | Bug::QueueAlarmPostponed
+        | Bug::QueueExtendMovesSince
+        | Bug::QueueAlarmJobAcked
+        | Bug::QueueForcedLeaseCommits
+        | Bug::QueueWakeIgnoresSuffix
         | Bug::QueueRestoreKeepsPosition
         | Bug::QueueRecoveryWithoutRow => ("plain", Drawn("none")),
         Bug::QueueReadByName => ("plain", Rounds("hold:3:1-1.7,hold:3:2-2.7,hold:3:3-3.7", 3.0)),
@@ -321,7 +330,11 @@ pub(super) fn place(bug: Bug) -> Setup {
             }
             _ if bug == Bug::PortionWithoutCommands => " --tight true",
             _ if is_of_a_recovery_after_moves(bug) => " --recover true --elastic true",
-            _ if matches!(bug, Bug::QueueRestoreKeepsPosition | Bug::QueueRestoreKeepsTag) => {
+            _ if matches!(
+                bug,
+                Bug::QueueRestoreKeepsPosition | Bug::QueueRestoreKeepsTag | Bug::QueueRestoreDropsAlarm
+            ) =>
+            {
                 " --queues true --backups true"
             }
             _ if bug == Bug::QueueRecoveryWithoutRow => " --queues true --recover true",

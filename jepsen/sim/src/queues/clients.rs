@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{NAMES, POISON, PREFIX, Queues, RETRY_PAUSE};
+use super::{FAR_MS, NAMES, POISON, PREFIX, Queues, RETRY_PAUSE, SUFFIX};
 use crate::clients::BASIN;
 use crate::cluster::{HTTP_PORT, World, host};
 use crate::tenants::{Door, ROOT};
@@ -21,8 +21,8 @@ const WORKERS: u64 = 3;
 const REPLACED: u64 = 3;
 const LEASE: Duration = Duration::from_secs(1);
 
-/// A job that is handled up to this position, and will be acknowledged with the next claim.
-type Handled = (Job, u64);
+/// A job that will be acknowledged with the next claim, and whether it has set an alarm.
+type Handled = (Job, bool);
 
 impl Queues {
     /// The clients run until the result is dropped. `basins` is the basin through each node.
@@ -44,8 +44,8 @@ impl Queues {
     async fn write(self: Rc<Self>, writer: u64, basins: Vec<Basin>, world: World) {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (writer + 1));
         let names = [
-            format!("{PREFIX}{writer}-a"),
-            format!("{PREFIX}{writer}-b"),
+            format!("{PREFIX}{writer}-a{SUFFIX}"),
+            format!("{PREFIX}{writer}-b{SUFFIX}"),
             POISON.to_owned(),
         ];
         let names = &names[..if writer == 0 { 3 } else { 2 }];
@@ -94,7 +94,7 @@ impl Queues {
     /// while a claim is held up there.
     async fn replace(self: Rc<Self>, number: u64, nodes: u64, world: World) {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (10 + number));
-        let path = format!("/b/{BASIN}/v1/stream/{PREFIX}replaced-{number}");
+        let path = format!("/b/{BASIN}/v1/stream/{PREFIX}replaced-{number}{SUFFIX}");
         for count in 0.. {
             sleep(Duration::from_millis(rng.random_range(0..600))).await;
             if self.faults_are_over.get() {
@@ -158,15 +158,21 @@ impl Queues {
         let lease = if behavior < 8 { LEASE } else { 4 * LEASE };
         let (options, asked) = (ClaimOptions::default().lease(lease).wait(LEASE), trace::now());
         let options = options.count(rng.random_range(1..8));
+        let acked = |job: &Job, sets_alarm: bool, sent: Duration| {
+            if sets_alarm {
+                history.borrow_mut().alarms.set(job, sent, trace::now());
+            }
+            report(history.borrow_mut().acked(job, job.next, sent, trace::now()));
+        };
         let claimed = match combined.as_mut().and_then(|it| it.take()) {
-            Some((job, next)) => {
-                let claimed = queue.ack_and_claim(&job.lease, next, options).await?;
-                report(history.borrow_mut().acked(&job, next, asked, trace::now()));
+            Some((job, sets_alarm)) => {
+                let claimed = queue.ack_and_claim(&job, options).await?;
+                acked(&job, sets_alarm, asked);
                 claimed
             }
             None => queue.claim(options).await?,
         };
-        let Some(job) = claimed else {
+        let Some(mut job) = claimed else {
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         };
@@ -174,7 +180,6 @@ impl Queues {
             world.findings.add(format!("queues: {}: {wrong}", queue.name()));
         }
         report(history.borrow_mut().delivered(&job, asked, trace::now()));
-        let mut next = job.next;
         match behavior {
             _ if job.stream == POISON => {
                 return match job.records.first() {
@@ -183,25 +188,45 @@ impl Queues {
                     _ => queue.fail(&job.lease, "always").await,
                 };
             }
-            1 => return queue.fail(&job.lease, "once").await,
+            1 => {
+                job.retry_after(Duration::from_secs(rng.random_range(0..3)));
+                return queue.fail_job(&job, "once").await;
+            }
             // It crashes.
             2 => return Ok(()),
             3 => sleep(3 * LEASE).await,
-            4 => {
+            4 | 8 | 9 => {
                 sleep(LEASE / 2).await;
                 queue.extend(&job.lease, LEASE).await?;
             }
-            5 | 6 => next = job.records.first().map_or(next, |it| it.seq_num + 1),
+            5 | 6 => job.next = job.records.first().map_or(job.next, |it| it.seq_num + 1),
+            7 if job.now.is_some() => {
+                queue.seek_by_force(&job.stream, None).await?;
+                if queue.extend(&job.lease, LEASE).await.is_ok() {
+                    report(Err(anyhow::anyhow!(
+                        "a lease of {:?} has survived a forced seek",
+                        job.stream
+                    )));
+                }
+                return Ok(());
+            }
             _ => sleep(Duration::from_millis(rng.random_range(0..50))).await,
         }
+        let alarm_at = job.now.and_then(|now| match rng.random_range(0..6) {
+            _ if self.is_ending.get() => None,
+            0 => Some(FAR_MS),
+            1 | 2 => Some(now + rng.random_range(0..2500)),
+            _ => None,
+        });
+        alarm_at.inspect(|at| job.set_alarm(*at));
         let sent = trace::now();
-        history.borrow_mut().acking(&job, next, sent);
+        history.borrow_mut().acking(&job, job.next, sent);
         if let Some(handled) = combined {
-            *handled = Some((job, next));
+            *handled = Some((job, alarm_at.is_some()));
             return Ok(());
         }
-        queue.ack(&job.lease, next).await?;
-        report(history.borrow_mut().acked(&job, next, sent, trace::now()));
+        queue.ack_job(&job).await?;
+        acked(&job, alarm_at.is_some(), sent);
         Ok(())
     }
 }

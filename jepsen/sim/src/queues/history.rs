@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use millrace_client::{Job, SequencedRecord};
 
+use super::alarms::Alarms;
+
 /// A stream's name, and a tag of its jobs. A recovery gives its later records another.
 pub type Key = (String, String);
 
@@ -16,6 +18,7 @@ pub struct History {
     bodies: BTreeMap<Vec<u8>, Key>,
     /// The body for each idempotency key.
     keys: BTreeMap<(Key, u64), Vec<u8>>,
+    pub alarms: Alarms,
 }
 
 #[derive(Default)]
@@ -36,7 +39,7 @@ struct Delivery {
     received: Duration,
 }
 
-fn key(job: &Job) -> Key {
+pub fn key(job: &Job) -> Key {
     (job.stream.clone(), job.tag.clone())
 }
 
@@ -60,7 +63,7 @@ impl History {
         Ok(())
     }
 
-    /// Fails if the job repeats a committed record, or retries several records at once.
+    /// Fails if the job repeats a committed record, retries several records at once, or lacks an alarm.
     pub fn delivered(&mut self, job: &Job, asked: Duration, received: Duration) -> anyhow::Result<()> {
         let (key, first) = (key(job), job.records.first().map(|it| it.seq_num));
         for record in &job.records {
@@ -87,10 +90,11 @@ impl History {
             job.attempt,
             job.records.len()
         );
-        Ok(())
+        self.alarms.delivered(job, asked, received)
     }
 
     pub fn acking(&mut self, job: &Job, next: u64, now: Duration) {
+        self.alarms.acking(job, now);
         let Stream { sent, skipped, .. } = self.streams.entry(key(job)).or_default();
         if job.skipped > 0 {
             skipped.push((job.records.first().map_or(next, |it| it.seq_num), now));

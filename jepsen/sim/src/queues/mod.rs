@@ -3,11 +3,13 @@
 //! The [`clients`] write and work during the faults. At the end, and on each restored node, what the streams have is
 //! compared with the workers' [`history`].
 
+mod alarms;
 mod clients;
 mod history;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -30,18 +32,25 @@ use tokio::time::{Instant, sleep};
 
 use self::history::History;
 use crate::clients::BASIN;
-use crate::cluster::{SimNode, World};
+use crate::cluster::{HTTP_PORT, SimNode, World, host};
 use crate::operator::{self, Errand};
+use crate::tenants::{Door, ROOT};
+use crate::trace;
 
 /// Mixed into the seed, so that these draws change no others.
 const SEED: u64 = 0x5155_4555_4553;
 /// An ordinary queue, and one without wake-ups, which learns of records only from flushes.
 const NAMES: [&str; 2] = ["queue-woken", "queue-flushed"];
 const PREFIX: &str = "queued/";
+/// Only queues that are created at version 7 have it.
+const SUFFIX: &str = ".job";
+const WITHOUT_SUFFIX: &str = "queued/other";
+/// An alarm that no run reaches: 200 days after the start of simulated time.
+const FAR_MS: u64 = 1_735_689_600_000 + 200 * 86_400_000;
 /// Its handler always fails.
-const POISON: &str = "queued/poison";
+const POISON: &str = "queued/poison.job";
 /// The last check uses it, and keeps no history.
-const LAST: &str = "queued/last";
+const LAST: &str = "queued/last.job";
 const MAX_ATTEMPTS: u32 = 3;
 /// From the last flush until everything is handled.
 const WITHIN: Duration = Duration::from_secs(45);
@@ -61,9 +70,9 @@ pub struct Queues {
     histories: [RefCell<History>; 2],
     create_at: Cell<Duration>,
     exist: Cell<bool>,
-    /// The cluster version has counted removed records since before their creation.
-    count_skips: Cell<Option<bool>>,
-    /// The rows in the metadata that are not parked.
+    /// The cluster has had version 7 since before their creation.
+    are_of_version_7: Cell<Option<bool>>,
+    /// The rows in the metadata that are neither parked nor wait for the far alarm.
     other_rows: Cell<usize>,
     faults_are_over: Cell<bool>,
     /// Writers stop, and workers do their best.
@@ -98,8 +107,14 @@ impl Queues {
             return Ok(());
         }
         self.create_at.set(now + RETRY_PAUSE);
-        let has_skips = meta.version()?.has(Feature::QueueSkips);
-        self.count_skips.set(self.count_skips.get().or(Some(has_skips)));
+        let is_version_7 = meta.version()?.has(Feature::QueueSkips);
+        self.are_of_version_7
+            .set(self.are_of_version_7.get().or(Some(is_version_7)));
+        let suffix = if self.are_of_version_7.get() == Some(true) {
+            SUFFIX
+        } else {
+            ""
+        };
         let mut rng = SmallRng::seed_from_u64(self.seed);
         for name in NAMES {
             let command = CreateWatch {
@@ -117,6 +132,7 @@ impl Queues {
                     creator: Some(Creator::default()),
                     outbox_only: name == NAMES[1],
                     max_attempts: Some(MAX_ATTEMPTS),
+                    suffix: suffix.to_owned(),
                     ..Watch::default()
                 },
                 most: None,
@@ -151,6 +167,9 @@ impl Queues {
             woken >= 4,
             "only {woken} of 8 appends during a lease were delivered within {WOKEN_WITHIN:?}"
         );
+        if self.are_of_version_7.get() == Some(true) {
+            check_suffix(basins, world).await?;
+        }
         Ok(())
     }
 
@@ -158,9 +177,10 @@ impl Queues {
         let mut handled = 0;
         for (name, history) in NAMES.into_iter().zip(&self.histories) {
             let queue = basin.queue(name)?;
+            let asked = trace::now();
             let page = queue.list(None, "").await?;
             // A recovery may undo what was counted.
-            if self.count_skips.get() == Some(true) && !world.recovery.has_begun() {
+            if self.are_of_version_7.get() == Some(true) && !world.recovery.has_begun() {
                 ensure!(
                     page.skipped > 0 || !history.borrow().has_skipped(),
                     "{name}: removed records are not counted"
@@ -168,6 +188,13 @@ impl Queues {
             }
             for stream in page.streams {
                 let (key, state) = ((stream.name.clone(), stream.tag), stream.state);
+                if !world.recovery.has_begun() {
+                    history
+                        .borrow()
+                        .alarms
+                        .check(&key, stream.alarm_at, asked)
+                        .context(name)?;
+                }
                 let records = records(basin, &stream.name).await?;
                 if stream.name == POISON {
                     ensure!(
@@ -204,8 +231,16 @@ impl Queues {
         Ok(())
     }
 
-    /// A restored node must deliver new records, and those that no worker had acknowledged when the backup `ended`.
-    pub async fn check_restored(&self, basin: &Basin, meta: &Meta, ended: Duration) -> anyhow::Result<()> {
+    /// A restored node must deliver new records, and those that no worker had acknowledged by the end of the backup. It
+    /// must have the alarms from before the backup.
+    pub async fn check_restored(
+        &self,
+        basin: &Basin,
+        meta: &Meta,
+        during: &Range<Duration>,
+        world: &World,
+    ) -> anyhow::Result<()> {
+        let ended = during.end;
         // The backup may be older than the queues.
         if meta.state().at_once(|view| other_rows(&view))?.is_none() {
             return Ok(());
@@ -220,6 +255,14 @@ impl Queues {
                     continue;
                 }
                 let key = (stream.name.clone(), stream.tag);
+                // A recovery before the backup may have undone an acknowledgement.
+                if !world.recovery.has_begun() {
+                    history
+                        .borrow()
+                        .alarms
+                        .check(&key, stream.alarm_at, during.start)
+                        .context(name)?;
+                }
                 let new = basin
                     .stream(&key.0)?
                     .append(Batch::new(["\"restored\""])?)
@@ -259,7 +302,7 @@ impl Queues {
     }
 }
 
-/// The number of rows that are not parked. `None` unless both queues exist.
+/// The number of rows that are neither parked nor wait for the far alarm. `None` unless both queues exist.
 fn other_rows(view: &View<'_>) -> anyhow::Result<Option<usize>> {
     let (basin, mut count) = (view.basin(&BasinName::new(BASIN)?)?, 0);
     for name in NAMES {
@@ -272,7 +315,7 @@ fn other_rows(view: &View<'_>) -> anyhow::Result<Option<usize>> {
         let rows = view.queue_rows(queue.id, None, usize::MAX)?;
         count += rows
             .iter()
-            .filter(|(_, row)| row.state != RowState::Parked)
+            .filter(|(_, row)| row.state != RowState::Parked && row.indexed().alarm_ms != Some(FAR_MS))
             .count();
     }
     Ok(Some(count))
@@ -317,4 +360,41 @@ async fn is_woken(basin: &Basin) -> Result<bool, Error> {
     };
     let is_prompt = acked.elapsed() < WOKEN_WITHIN;
     queue.ack(&job.lease, job.next).await.map(|()| is_prompt)
+}
+
+/// Appends to a stream without the suffix must cost the queues nothing.
+async fn check_suffix(basins: &[Basin], world: &World) -> anyhow::Result<()> {
+    const APPENDS: u64 = 20;
+    let wake_ups = async || {
+        let mut count = 0;
+        for node in 1..=basins.len() as u64 {
+            let door = Door::new(world.wires.clone(), format!("{}:{HTTP_PORT}", host(node)));
+            // A node may be gone for good.
+            let metrics = door
+                .ask(ROOT, "GET /metrics", "")
+                .await
+                .map(|it| it.body)
+                .unwrap_or_default();
+            let value = metrics
+                .lines()
+                .find_map(|it| it.strip_prefix("millrace_queue_items_total{kind=\"wake\"} "));
+            count += value.map_or(Ok(0), str::parse::<u64>)?;
+        }
+        anyhow::Ok(count)
+    };
+    let (before, stream) = (wake_ups().await?, basins[0].stream(WITHOUT_SUFFIX)?);
+    for _ in 0..APPENDS {
+        // Other checks decide whether the cluster is available.
+        let _ = stream
+            .create_if_missing(millrace_client::StreamConfig::default())
+            .await;
+        let _ = stream.append(Batch::new(["\"other\""])?).await;
+        sleep(Duration::from_millis(50)).await;
+    }
+    let count = wake_ups().await?.saturating_sub(before);
+    ensure!(
+        count < APPENDS * 3 / 4,
+        "{APPENDS} appends to a stream without the suffix have caused {count} wake-ups"
+    );
+    Ok(())
 }

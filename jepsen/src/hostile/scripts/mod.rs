@@ -1,5 +1,6 @@
 //! Misbehavior that takes several steps. It runs on nodes with little `memory`, which their heaps must not exceed.
 
+mod alarms;
 mod followers;
 mod queues;
 mod watches;
@@ -20,10 +21,11 @@ const AT_ONCE: usize = 32;
 /// An error is a finding.
 pub(super) type Script = fn(Team) -> BoxFuture<'static, anyhow::Result<()>>;
 
-pub(super) const SCRIPTS: [(&str, Script); 3] = [
+pub(super) const SCRIPTS: [(&str, Script); 4] = [
     ("followers", |team| followers::run(team).boxed()),
     ("watches", |team| watches::run(team).boxed()),
     ("queues", |team| queues::run(team).boxed()),
+    ("alarms", |team| alarms::run(team).boxed()),
 ];
 
 /// The arguments of the nodes. Without timed flushes, an outbox cannot make up for the tenant's prompt events.

@@ -156,7 +156,7 @@ pub fn reconfigure(txn: &mut Txn<'_>, c: &ReconfigureStream) -> Outcome<Response
     let basin = basin::active(txn, &c.basin)?;
     let found = lookup(txn, &basin, &c.name)?;
     must_not_be_reserved(&basin, found.as_ref())?;
-    let stream = found.ok_or_else(|| Refused::StreamNotFound(c.name.clone()))?;
+    let mut stream = found.ok_or_else(|| Refused::StreamNotFound(c.name.clone()))?;
     if stream.deletion.is_some() {
         return Err(Refused::StreamDeletionPending(c.name.clone()).into());
     }
@@ -171,6 +171,17 @@ pub fn reconfigure(txn: &mut Txn<'_>, c: &ReconfigureStream) -> Outcome<Response
         stream.class_name.as_ref(),
         c.class_name.as_ref(),
     );
+    if let Some(max_attempts) = c.max_attempts {
+        let not_a_queue = || Refused::Invalid(format!("stream {:?} is not a queue", c.name));
+        let queue = stream
+            .watch
+            .as_mut()
+            .filter(|it| it.is_queue())
+            .ok_or_else(not_a_queue)?;
+        queue.max_attempts = Some(max_attempts);
+        queue.validate().map_err(Refused::Invalid)?;
+        txn.write::<Streams>(&stream.id, &stream);
+    }
     replace_config(txn, stream, resolve(&wanted, class_name, &basin), c.now_ms)
 }
 

@@ -71,14 +71,21 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateWatch, index: u64) -> Outcome<Respons
     stream::answer(Did::Created, record)
 }
 
-/// Checks the kind and the prefix of the existing stream in `response`, and sets a queue's attempts.
+/// Checks the kind, the prefix and the suffix of the existing stream in `response`, and sets a queue's attempts.
 fn ensure(txn: &mut Txn<'_>, wanted: &Watch, mut response: Response) -> Outcome<Response> {
     if let Response::Stream(reply) = &mut response {
         let found = reply.stream.watch.as_mut();
-        let Some(found) = found.filter(|it| it.spec == wanted.spec && it.kind() == wanted.kind()) else {
+        let Some(found) = found
+            .filter(|it| (&it.spec, &it.suffix, it.kind()) == (&wanted.spec, &wanted.suffix, wanted.kind()))
+        else {
             let (name, kind) = (&reply.stream.name, wanted.kind());
+            let filter = if wanted.is_queue() {
+                "prefix and suffix"
+            } else {
+                "prefix"
+            };
             let why =
-                format!("stream {name:?} exists, but is not a {kind} with this prefix; delete it first");
+                format!("stream {name:?} exists, but is not a {kind} with this {filter}; delete it first");
             return Err(Refused::Invalid(why).into());
         };
         if found.max_attempts != wanted.max_attempts {

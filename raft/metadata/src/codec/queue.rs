@@ -13,11 +13,16 @@ messages! {
     Lease = pb::QueueLease { stream, nonce };
     QueueCounts = pb::QueueCounts { ready, leased, delayed, parked };
     QueueItem = pb::QueueItem { queue, change };
-    QueueRow = pb::QueueRow { next, attempts, error, state, job_len, retry_end, removed_end, skipped, commands };
+    QueueRow = pb::QueueRow {
+        next, attempts, error, state, job_len, retry_end, removed_end, skipped, commands, alarm_ms, since_ms, worker,
+    };
     QueueState = pb::QueueState {
         counts, first_ticket, next_ticket, earliest_ms, latest_ms, purged_through, skipped,
+        alarms, alarm_floor_ms, alarm_floor_stream, took_alarm,
     };
-    QueueTotals = pb::QueueTotals { counts, expired_leases, skipped, last_skipped_queue, last_skipped_stream };
+    QueueTotals = pb::QueueTotals {
+        counts, expired_leases, skipped, last_skipped_queue, last_skipped_stream, alarms,
+    };
 }
 
 tuples! {
@@ -40,12 +45,12 @@ oneof! {
 oneof! {
     QueueChange = queue_item::Change {
         Wake { stream, tail } = Wake(queue_item::Wake),
-        Claim { nonce, lease_ms, job_len } = Claim(queue_item::Claim),
-        Ack { lease, next, tail } = Ack(queue_item::Ack),
+        Claim { nonce, lease_ms, job_len, worker } = Claim(queue_item::Claim),
+        Ack { lease, next, tail, alarm_ms } = Ack(queue_item::Ack),
         Extend { lease, lease_ms } = Extend(queue_item::Extend),
-        Fail { lease, error, tail } = Fail(queue_item::Fail),
+        Fail { lease, error, tail, delay_ms } = Fail(queue_item::Fail),
         Release { lease, delay_ms, keeps_turn } = Release(queue_item::Release),
-        Seek { stream, next, expected } = Seek(queue_item::Seek),
+        Seek { stream, next, expected, alarm_ms, force } = Seek(queue_item::Seek),
         Purge {} = Purge(queue_item::Purge),
         Skip { lease, end, commands } = Skip(queue_item::Skip),
     }

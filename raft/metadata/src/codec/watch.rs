@@ -18,7 +18,9 @@ messages! {
     OutboxRow = pb::OutboxRow { events, streams };
     PrefixNode = pb::PrefixNode { members, edges };
     PrefixLength = pb::watch_prefix_lengths::Length { is_scoped, len, watches };
-    Watch = pb::Watch { is_scoped, epoch, outbox_bytes, outbox_only, creator, is_without_deletions, max_attempts }
+    Watch = pb::Watch {
+        is_scoped, epoch, outbox_bytes, outbox_only, creator, is_without_deletions, max_attempts, suffix
+    }
         flatten spec: WatchSpec { prefix, strip_prefix };
     WatchTotals = pb::WatchTotals { watches, outbox_bytes, overflows, queues };
 }

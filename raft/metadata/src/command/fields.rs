@@ -2,8 +2,8 @@
 
 use super::{
     ChangeQueues, ChangeRoster, CommitFlush, CommitMerge, CreateWatch, FinishFork, ForgetRevocation,
-    MirrorAccount, QueueChange, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount, SetUptime,
-    UnpackChain,
+    MirrorAccount, QueueChange, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount,
+    SetUptime, UnpackChain,
 };
 use crate::version::{Feature, Version};
 
@@ -53,12 +53,30 @@ impl CreateWatch {
             watch.creator.is_some() || watch.is_without_deletions,
         )
         .max(needed_if(Feature::Queues, watch.is_queue()))
+        .max(needed_if(Feature::Alarms, !watch.suffix.is_empty()))
+    }
+}
+
+impl ReconfigureStream {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::Alarms, self.max_attempts.is_some())
     }
 }
 
 impl ChangeQueues {
     pub fn fields_need(&self) -> Version {
         let needs = self.items.iter().map(|item| match &item.change {
+            QueueChange::Ack {
+                alarm_ms: Some(_), ..
+            }
+            | QueueChange::Fail {
+                delay_ms: Some(_), ..
+            }
+            | QueueChange::Seek {
+                alarm_ms: Some(_), ..
+            }
+            | QueueChange::Seek { force: true, .. } => Feature::Alarms.since(),
+            QueueChange::Claim { worker, .. } if !worker.is_empty() => Feature::Alarms.since(),
             QueueChange::Claim { job_len, .. } => needed_if(Feature::QueueJobEnds, *job_len > 0),
             QueueChange::Ack { tail, .. } | QueueChange::Fail { tail, .. } => {
                 needed_if(Feature::QueueJobEnds, tail.is_some())

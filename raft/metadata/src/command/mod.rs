@@ -179,7 +179,7 @@ commands! {
     MarkBasinStreams in Base => StreamsMarked, Response::StreamsMarked(reply) => reply;
     PurgeBasin in Base => (), Response::Done => ();
     CreateStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
-    ReconfigureStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
+    ReconfigureStream in Base and ReconfigureStream::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     DeleteStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
     CloseStreamlet in Base => (), Response::Done => ();
     PurgeStream in Base => (), Response::Done => ();
@@ -489,6 +489,8 @@ pub struct ReconfigureStream {
     /// From when the time until delete-on-empty counts if that setting changes. `None` at version 1 of the cluster: then
     /// it goes on counting.
     pub now_ms: Option<u64>,
+    /// Refused unless the stream is a queue.
+    pub max_attempts: Option<u32>,
 }
 
 /// Marks a stream as deleting. A stream that is deleting already keeps its first mark.

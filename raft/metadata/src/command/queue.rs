@@ -30,12 +30,15 @@ pub enum QueueChange {
         stream: StreamId,
         tail: SeqNum,
     },
-    /// Ends a few leases and delays that are due, and leases the stream that has been ready longest.
+    /// Ends a few leases and delays that are due. Leases, in turns, the stream that has been ready longest and the one
+    /// whose alarm has been due longest.
     Claim {
         nonce: u64,
         lease_ms: u64,
         /// The most records in the job; 0 below version 7.
         job_len: u32,
+        /// Empty below version 7.
+        worker: String,
     },
     /// Ends the lease. The position never moves back.
     Ack {
@@ -43,6 +46,8 @@ pub enum QueueChange {
         next: SeqNum,
         /// The stream's durable tail, if the proposer knows it. Unflushed records below it are ready at once.
         tail: Option<SeqNum>,
+        /// Is stored unless an earlier alarm remains. One that was due at the claim is consumed first.
+        alarm_ms: Option<u64>,
     },
     Extend {
         lease: Lease,
@@ -53,6 +58,8 @@ pub enum QueueChange {
         error: String,
         /// As in `Ack`. The failed job cannot have reached further.
         tail: Option<SeqNum>,
+        /// `None` doubles the delay with each attempt.
+        delay_ms: Option<u64>,
     },
     /// Ends the lease without counting an attempt. The stream is ready again after the delay.
     Release {
@@ -67,6 +74,10 @@ pub enum QueueChange {
         next: Option<SeqNum>,
         /// If set, the position that the stream must have.
         expected: Option<SeqNum>,
+        /// Is stored unless the stream has an earlier alarm.
+        alarm_ms: Option<u64>,
+        /// Also changes a leased stream, and ends its lease.
+        force: bool,
     },
     /// Removes some rows of a deleted queue, and after the last one its state.
     Purge,

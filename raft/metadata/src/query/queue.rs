@@ -9,12 +9,16 @@ use super::View;
 use crate::error::StoreError;
 use crate::record::queue::{QueueRow, QueueState, QueueTotals, RowState, TIMER_AHEAD_MAX_MS};
 use crate::record::watch::Watch;
-use crate::state::table::{QueueRows, QueueStates, QueueTimers, QueueTotalsTable, ReadTable, Table};
+use crate::state::table::{
+    QueueAlarms, QueueRows, QueueStates, QueueTickets, QueueTimers, QueueTotalsTable, ReadTable, Table,
+};
 
-/// If a search for due timers would start further back, a claim is proposed instead, which moves that start.
+/// If a search for due timers or alarms would start further back, a claim is proposed instead, which moves that start.
 const TIMER_SCAN_MAX_MS: u64 = 10_000;
-/// Bounds the rows that one count reads. Further streams whose timers are due still count as leased or delayed.
+/// Bounds the rows that one count reads. Further streams whose timers or alarms are due are not counted as ready.
 const DUE_COUNTED_MAX: usize = 4096;
+/// A stream that keeps its turn or has been delayed is out of order, so the oldest may not be the first.
+const OLDEST_TICKETS: usize = 4;
 const STATES_PER_SCAN: usize = if cfg!(test) { 1 } else { 1024 };
 
 impl View<'_> {
@@ -26,7 +30,7 @@ impl View<'_> {
         self.state.row::<QueueStates>(&queue)
     }
 
-    /// The queue's streams by their [status](RowState::status).
+    /// The queue's streams by their [status](QueueRow::status).
     pub fn queue_counts(&self, queue: StreamId, now_ms: u64) -> Result<QueueCounts, StoreError> {
         let state = self.queue_state(queue)?.unwrap_or_default();
         let (mut counts, mut budget) = (state.counts, DUE_COUNTED_MAX);
@@ -36,20 +40,66 @@ impl View<'_> {
 
     /// The same for all queues.
     pub fn all_queue_counts(&self, now_ms: u64) -> Result<QueueCounts, StoreError> {
-        let (mut counts, mut budget) = (self.queue_totals()?.counts, DUE_COUNTED_MAX);
-        let (mut unseen_timers, mut after) = (counts.leased + counts.delayed, None);
-        while unseen_timers > 0 {
-            let page =
-                self.state
-                    .rows::<QueueStates>(QueueStates::PREFIX, after.as_deref(), STATES_PER_SCAN)?;
+        let totals = self.queue_totals()?;
+        let (mut counts, mut budget) = (totals.counts, DUE_COUNTED_MAX);
+        let (mut unseen, mut after) = (counts.leased + counts.delayed + totals.alarms, None);
+        while unseen > 0 {
+            let page = self.queue_states(after, STATES_PER_SCAN)?;
             let Some((last, _)) = page.last() else { break };
-            after = Some(QueueStates::key(last));
+            after = Some(*last);
             for (queue, state) in &page {
-                unseen_timers = unseen_timers.saturating_sub(state.counts.leased + state.counts.delayed);
+                unseen = unseen.saturating_sub(state.counts.leased + state.counts.delayed + state.alarms);
                 self.count_due_as_ready(*queue, state, now_ms, &mut counts, &mut budget)?;
             }
         }
         Ok(counts)
+    }
+
+    /// In the order of the queues' IDs.
+    pub fn queue_states(
+        &self,
+        after: Option<StreamId>,
+        limit: usize,
+    ) -> Result<Vec<(StreamId, QueueState)>, StoreError> {
+        let after = after.as_ref().map(QueueStates::key);
+        self.state
+            .rows::<QueueStates>(QueueStates::PREFIX, after.as_deref(), limit)
+    }
+
+    /// How long the oldest ready stream or due lease, delay or alarm has waited for a claim. 0 if there is none.
+    pub fn oldest_wait_ms(
+        &self,
+        queue: StreamId,
+        state: &QueueState,
+        now_ms: u64,
+    ) -> Result<u64, StoreError> {
+        let mut due = self.due_alarms(queue, state, now_ms, 1)?;
+        if state.has_timers() {
+            due.extend(self.queue_timers(queue, state.earliest_ms..now_ms.saturating_add(1), 1)?);
+        }
+        let mut oldest_ms = due.iter().map(|(ms, _)| *ms).fold(now_ms, u64::min);
+        if state.counts.ready > 0 {
+            let [from, end] =
+                [state.first_ticket, state.next_ticket].map(|it| QueueTickets::key(&(queue, it)));
+            let limit = state.counts.ready.min(OLDEST_TICKETS as u64) as usize;
+            for (_, stream) in self
+                .state
+                .rows_between::<QueueTickets>(&from, Some(&end), limit)?
+            {
+                let since_ms = match self
+                    .queue_row(queue, stream)?
+                    .and_then(|it| it.status_since_ms(now_ms))
+                {
+                    Some(ms) => Some(ms),
+                    // An upgrade, a restore and a fork leave no time.
+                    None => self
+                        .stream_by_id(stream)?
+                        .map(|it| it.created_at_ms.max(it.tail.timestamp)),
+                };
+                oldest_ms = oldest_ms.min(since_ms.unwrap_or(now_ms));
+            }
+        }
+        Ok(now_ms - oldest_ms)
     }
 
     /// `counts` includes the queue's rows. Reads at most `budget` of them, and lowers it.
@@ -73,7 +123,9 @@ impl View<'_> {
                 }
             }
         }
-        counts.ready += due.leased + due.delayed;
+        let alarms = self.due_alarms(queue, state, now_ms, *budget)?.len();
+        *budget -= alarms;
+        counts.ready += due.leased + due.delayed + alarms as u64;
         counts.leased = counts.leased.saturating_sub(due.leased);
         counts.delayed = counts.delayed.saturating_sub(due.delayed);
         Ok(())
@@ -97,7 +149,7 @@ impl View<'_> {
         Ok(rows.into_iter().map(|((_, stream), row)| (stream, row)).collect())
     }
 
-    /// The live queues whose prefixes this name starts with.
+    /// The live queues whose prefixes and suffixes this name has.
     pub fn queues_of(&self, basin: BasinId, name: &str) -> Result<Vec<(StreamId, Watch)>, StoreError> {
         self.covering(self.watch_finder().queues_of(basin, name)?, name)
     }
@@ -120,6 +172,30 @@ impl View<'_> {
             .collect())
     }
 
+    /// The first alarms of idle streams that are due by `now_ms`, with their times.
+    pub fn due_alarms(
+        &self,
+        queue: StreamId,
+        state: &QueueState,
+        now_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, StreamId)>, StoreError> {
+        if !state.may_have_due_alarms(now_ms) || limit == 0 {
+            return Ok(Vec::new());
+        }
+        let from = QueueAlarms::key(&(
+            queue,
+            state.alarm_floor_ms,
+            state.alarm_floor_stream.unwrap_or(StreamId(0)),
+        ));
+        let end = QueueAlarms::key(&(queue, now_ms.saturating_add(1), StreamId(0)));
+        let alarms = self.state.rows_between::<QueueAlarms>(&from, Some(&end), limit)?;
+        Ok(alarms
+            .into_iter()
+            .map(|((_, ms, stream), ())| (ms, stream))
+            .collect())
+    }
+
     /// How many claims are worth proposing now, up to `most`.
     pub fn claimable(
         &self,
@@ -128,7 +204,11 @@ impl View<'_> {
         now_ms: u64,
         most: usize,
     ) -> Result<usize, StoreError> {
-        let ready = state.counts.ready.min(most as u64) as usize;
+        let mut ready = state.counts.ready.min(most as u64) as usize;
+        ready += self.due_alarms(queue, state, now_ms, most - ready)?.len();
+        if ready == 0 && state.may_have_due_alarms(now_ms.saturating_sub(TIMER_SCAN_MAX_MS)) {
+            return Ok(1);
+        }
         if ready == most || !state.has_timers() {
             return Ok(ready);
         }

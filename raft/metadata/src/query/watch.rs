@@ -1,5 +1,6 @@
 //! Reads of watches and their outboxes.
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, StreamId};
 
 use super::View;
@@ -73,7 +74,7 @@ impl<'a> View<'a> {
         self.covering(self.watch_finder().watches_of(basin, name)?, name)
     }
 
-    /// Checks the rest of prefixes that are longer than their indexed part.
+    /// Checks suffixes, and the rest of prefixes that are longer than their indexed part.
     pub(super) fn covering(
         &self,
         ids: Vec<StreamId>,
@@ -84,7 +85,7 @@ impl<'a> View<'a> {
             let watch = self.stream_by_id(id)?.and_then(|it| it.watch);
             watches.extend(
                 watch
-                    .filter(|it| name.starts_with(&it.spec.prefix))
+                    .filter(|it| it.covers(name) || planted(Bug::QueueWakeIgnoresSuffix))
                     .map(|it| (id, *it)),
             );
         }

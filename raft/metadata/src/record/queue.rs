@@ -2,6 +2,7 @@
 //!
 //! A covered stream without a row is at its flushed tail, so idle streams cost nothing.
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::InheritedTag;
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::json::{QueueCounts, QueueSpec, QueueStatus};
@@ -56,6 +57,27 @@ pub struct QueueRow {
     pub skipped: u64,
     /// The known commands from [`Self::first_kept`] on, in order.
     pub commands: Vec<CommandRun>,
+    /// From then on the stream gets a job, even without records. A row stays while it has one.
+    pub alarm_ms: Option<u64>,
+    /// The start of `state`; 0 if that is unknown or `Ahead`. For a lease, it is the time of the claim.
+    pub since_ms: u64,
+    /// The label of the latest lease since the last progress.
+    pub worker: String,
+}
+
+/// What the indexes of a queue have of a row.
+#[derive(Debug, Clone, Copy)]
+pub struct Indexed {
+    pub state: RowState,
+    /// Only an idle row's alarm is indexed. Any other gets a job anyway, or must not get one.
+    pub alarm_ms: Option<u64>,
+}
+
+impl Indexed {
+    /// When the row becomes ready without any change.
+    pub fn due_ms(self) -> Option<u64> {
+        self.state.timer_ms().or(self.alarm_ms)
+    }
 }
 
 /// Consecutive command records.
@@ -104,7 +126,7 @@ pub enum RowState {
         until_ms: u64,
     },
     Parked,
-    /// No work is known, and the position is beyond the flushed tail.
+    /// No work is known, and the position is beyond the flushed tail or the stream has an alarm.
     Ahead,
 }
 
@@ -120,14 +142,61 @@ impl QueueRow {
             removed_end: 0,
             skipped: 0,
             commands: Vec::new(),
+            alarm_ms: None,
+            since_ms: 0,
+            worker: String::new(),
         }
     }
 
-    /// The row at this position, without attempts. Moving back also ends the retries of a failed job.
+    pub fn indexed(&self) -> Indexed {
+        let alarm_ms = if self.state == RowState::Ahead {
+            self.alarm_ms
+        } else {
+            None
+        };
+        Indexed {
+            state: self.state,
+            alarm_ms,
+        }
+    }
+
+    /// A stream whose lease or delay is over or whose alarm is due is ready, although only a claim changes its row.
+    pub fn status(&self, now_ms: u64) -> QueueStatus {
+        match self.state {
+            _ if self.indexed().due_ms().is_some_and(|ms| ms <= now_ms) => QueueStatus::Ready,
+            RowState::Ready { .. } => QueueStatus::Ready,
+            RowState::Leased { .. } => QueueStatus::Leased,
+            RowState::Delayed { .. } => QueueStatus::Delayed,
+            RowState::Parked => QueueStatus::Parked,
+            RowState::Ahead => QueueStatus::Idle,
+        }
+    }
+
+    /// The start of its [status](Self::status), if that is known.
+    pub fn status_since_ms(&self, now_ms: u64) -> Option<u64> {
+        let due_ms = self.indexed().due_ms().filter(|ms| *ms <= now_ms);
+        due_ms.or((self.since_ms > 0).then_some(self.since_ms))
+    }
+
+    /// Whether the alarm was due when the state began. The acknowledgement of such a lease consumes it.
+    pub fn has_due_alarm(&self) -> bool {
+        self.alarm_ms.is_some_and(|ms| ms <= self.since_ms)
+    }
+
+    /// The earliest time wins.
+    pub fn set_alarm(&mut self, ms: Option<u64>) {
+        self.alarm_ms = match (self.alarm_ms, ms) {
+            (Some(old), Some(new)) if !planted(Bug::QueueAlarmPostponed) => Some(old.min(new)),
+            (old, new) => new.or(old),
+        };
+    }
+
+    /// The row at this position, with its alarm and without attempts. Moving back also ends the retries of a failed job.
     pub fn moved_to(self, next: SeqNum) -> Self {
         let mut row = Self {
             retry_end: if next < self.next { 0 } else { self.retry_end },
             removed_end: self.removed_end,
+            alarm_ms: self.alarm_ms,
             skipped: self.skipped.min(self.removed_end.saturating_sub(next)),
             ..Self::at(next, self.state)
         };
@@ -172,18 +241,6 @@ impl QueueRow {
 }
 
 impl RowState {
-    /// A stream whose lease or delay is over is ready, although only a claim changes its row.
-    pub fn status(self, now_ms: u64) -> QueueStatus {
-        match self {
-            _ if self.timer_ms().is_some_and(|ms| ms <= now_ms) => QueueStatus::Ready,
-            Self::Ready { .. } => QueueStatus::Ready,
-            Self::Leased { .. } => QueueStatus::Leased,
-            Self::Delayed { .. } => QueueStatus::Delayed,
-            Self::Parked => QueueStatus::Parked,
-            Self::Ahead => QueueStatus::Idle,
-        }
-    }
-
     pub fn timer_ms(self) -> Option<u64> {
         match self {
             Self::Leased { until_ms, .. } | Self::Delayed { until_ms } => Some(until_ms),
@@ -192,7 +249,15 @@ impl RowState {
     }
 
     pub fn is_leased_at(self, now_ms: u64) -> bool {
-        self.status(now_ms) == QueueStatus::Leased
+        matches!(self, Self::Leased { until_ms, .. } if until_ms > now_ms)
+    }
+
+    /// Whether `next` is the same state, or extends the same lease.
+    pub fn continues_as(self, next: Self) -> bool {
+        match self {
+            Self::Leased { nonce, .. } if !planted(Bug::QueueExtendMovesSince) => next.is_leased_with(nonce),
+            _ => self == next,
+        }
     }
 
     pub fn is_leased_with(self, wanted: u64) -> bool {
@@ -225,9 +290,19 @@ pub struct QueueState {
     pub purged_through: Option<StreamId>,
     /// Records that were removed before they were acknowledged.
     pub skipped: u64,
+    /// Idle rows with an alarm. None of them is before the floor, in the order of times and streams.
+    pub alarms: u64,
+    pub alarm_floor_ms: u64,
+    pub alarm_floor_stream: Option<StreamId>,
+    /// The latest claim got an alarm, so the next one prefers a ready stream.
+    pub took_alarm: bool,
 }
 
 impl QueueState {
+    pub fn may_have_due_alarms(&self, now_ms: u64) -> bool {
+        self.alarms > 0 && self.alarm_floor_ms <= now_ms
+    }
+
     pub fn has_timers(&self) -> bool {
         self.counts.leased + self.counts.delayed > 0
     }
@@ -242,16 +317,13 @@ pub struct QueueTotals {
     /// Where `skipped` last grew.
     pub last_skipped_queue: Option<StreamId>,
     pub last_skipped_stream: Option<StreamId>,
+    pub alarms: u64,
 }
 
 impl StreamRecord {
     /// `None` unless the stream is a queue, deleted or not.
     pub fn queue_spec(&self) -> Option<QueueSpec> {
-        let watch = self.watch.as_deref()?;
-        Some(QueueSpec {
-            max_attempts: watch.max_attempts?,
-            prefix: watch.spec.prefix.clone(),
-        })
+        self.watch.as_deref()?.queue_spec()
     }
 
     pub fn is_queue(&self) -> bool {
@@ -278,7 +350,7 @@ impl StreamRecord {
     /// Whether this is a live queue that delivers the records of `stream`.
     pub fn delivers(&self, stream: &StreamRecord) -> bool {
         let queue = self.live_watch().filter(|it| it.is_queue());
-        queue.is_some_and(|it| stream.name.starts_with(&it.spec.prefix))
+        queue.is_some_and(|it| it.covers(&stream.name))
             && stream.basin == self.basin
             && stream.is_watchable()
             && stream.deletion.is_none()

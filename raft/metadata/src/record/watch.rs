@@ -45,20 +45,27 @@ pub struct Watch {
     pub outbox_only: bool,
     /// Set for a queue, which has no events, epoch or outbox.
     pub max_attempts: Option<u32>,
+    /// A queue delivers only the names that end with this. Its limits and permissions go by the prefix alone.
+    pub suffix: String,
 }
 
 impl Watch {
     /// What an operator's request for this watch or queue creates. Fails if it asks for both, or for an invalid one.
     pub fn requested(watch: Option<WatchSpec>, queue: Option<QueueSpec>) -> Result<Option<Self>, String> {
-        let (spec, max_attempts) = match (watch, queue) {
+        let (spec, max_attempts, suffix) = match (watch, queue) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => return Err("a stream cannot be both a watch and a queue".into()),
-            (Some(spec), None) => (spec, None),
-            (None, Some(queue)) => (WatchSpec::new(queue.prefix), Some(queue.max_attempts)),
+            (Some(spec), None) => (spec, None, String::new()),
+            (None, Some(queue)) => (
+                WatchSpec::new(queue.prefix),
+                Some(queue.max_attempts),
+                queue.suffix,
+            ),
         };
         let watch = Self {
             spec,
             max_attempts,
+            suffix,
             creator: Some(Creator::default()),
             ..Self::default()
         };
@@ -66,11 +73,21 @@ impl Watch {
     }
 
     pub fn validate(&self) -> Result<(), String> {
-        let Some(max_attempts) = self.max_attempts else {
-            return self.spec.validate();
-        };
-        let prefix = self.spec.prefix.clone();
-        QueueSpec { prefix, max_attempts }.validate()
+        self.queue_spec()
+            .map_or_else(|| self.spec.validate(), |it| it.validate())
+    }
+
+    /// `None` for a watch.
+    pub fn queue_spec(&self) -> Option<QueueSpec> {
+        Some(QueueSpec {
+            max_attempts: self.max_attempts?,
+            prefix: self.spec.prefix.clone(),
+            suffix: self.suffix.clone(),
+        })
+    }
+
+    pub fn covers(&self, name: &str) -> bool {
+        name.starts_with(&self.spec.prefix) && name.ends_with(&self.suffix)
     }
 
     pub fn is_queue(&self) -> bool {

@@ -790,6 +790,9 @@ impl QueueRows {
 impl QueueTickets {
     pub const PREFIX: &[u8] = b"queue/n";
 }
+impl QueueAlarms {
+    pub const PREFIX: &[u8] = b"queue/a";
+}
 impl QueueTimers {
     pub const PREFIX: &[u8] = b"queue/t";
 
@@ -834,6 +837,17 @@ table! {
     /// The leases and delays of each queue, by their end and stream.
     QueueTimers in System: (StreamId, u64, StreamId) => ();
     key (queue, ms, stream) => [&Self::at(*queue, *ms)[..], &stream.to_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            let ms = u64::from_be_bytes(number(key, 16)?);
+            Ok((StreamId::from_bytes(number(key, 0)?), ms, StreamId::from_bytes(number(key, 24)?)))
+        };
+    row pb::QueueTimer;
+}
+table! {
+    /// The alarms of each queue's idle streams, by their time and stream. Unlike timers, they may be far ahead.
+    QueueAlarms in System: (StreamId, u64, StreamId) => ();
+    key (queue, ms, stream) => [Self::PREFIX, &queue.to_bytes(), &ms.to_be_bytes(), &stream.to_bytes()].concat(),
         bytes => {
             let key = behind(Self::PREFIX, bytes)?;
             let ms = u64::from_be_bytes(number(key, 16)?);

@@ -30,6 +30,7 @@ pub fn configure(model: &mut Model, name: &str, retention: RetentionPolicy, empt
         },
         class_name: None,
         now_ms: Some(6000),
+        max_attempts: None,
     });
 }
 

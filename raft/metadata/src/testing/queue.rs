@@ -10,7 +10,9 @@ use millrace_metadata::query::View;
 use millrace_metadata::record::queue::{CommandRun, RowState};
 use millrace_metadata::record::tenant::Creator;
 use millrace_metadata::state::kv::Read;
-use millrace_metadata::state::table::{QueueRows, QueueStates, QueueTickets, QueueTimers, Streams};
+use millrace_metadata::state::table::{
+    QueueAlarms, QueueRows, QueueStates, QueueTickets, QueueTimers, Streams,
+};
 use proptest::prelude::*;
 
 use super::random::{all, all_behind, basin};
@@ -27,17 +29,20 @@ pub fn create(id: u128, prefix: &str, max_attempts: u32) -> CreateWatch {
 pub fn changes() -> BoxedStrategy<Command> {
     let lease = || (id(), 0u64..2).prop_map(|(stream, nonce)| Lease { stream, nonce });
     let position = || proptest::option::weighted(0.2, 0u64..9);
+    let time = || proptest::option::weighted(0.4, prop_oneof![9 => 0u64..6000, 1 => Just(90_000_000)]);
     let change = prop_oneof![
         2 => (id(), 0u64..9).prop_map(|(stream, tail)| QueueChange::Wake { stream, tail }),
         4 => (0u64..2, 1u64..3000, 0u32..3)
-            .prop_map(|(nonce, lease_ms, job_len)| QueueChange::Claim { nonce, lease_ms, job_len }),
-        2 => (lease(), 0u64..9, position()).prop_map(|(lease, next, tail)| QueueChange::Ack { lease, next, tail }),
+            .prop_map(|(nonce, lease_ms, job_len)| QueueChange::Claim { nonce, lease_ms, job_len, worker: "w".repeat(job_len as usize) }),
+        2 => (lease(), 0u64..9, position(), time())
+            .prop_map(|(lease, next, tail, alarm_ms)| QueueChange::Ack { lease, next, tail, alarm_ms }),
         1 => (lease(), 1u64..3000).prop_map(|(lease, lease_ms)| QueueChange::Extend { lease, lease_ms }),
-        2 => (lease(), position()).prop_map(|(lease, tail)| QueueChange::Fail { lease, error: "no".into(), tail }),
+        2 => (lease(), position(), position())
+            .prop_map(|(lease, tail, delay_ms)| QueueChange::Fail { lease, error: "no".into(), tail, delay_ms }),
         1 => (lease(), 0u64..2, any::<bool>())
             .prop_map(|(lease, delay_ms, keeps_turn)| QueueChange::Release { lease, delay_ms, keeps_turn }),
-        1 => (id(), proptest::option::of(0u64..9), position())
-            .prop_map(|(stream, next, expected)| QueueChange::Seek { stream, next, expected }),
+        2 => (id(), proptest::option::of(0u64..9), position(), time(), any::<bool>())
+            .prop_map(|(stream, next, expected, alarm_ms, force)| QueueChange::Seek { stream, next, expected, alarm_ms, force }),
         1 => (lease(), 0u64..9, position())
             .prop_map(|(lease, end, command)| QueueChange::Skip { lease, end, commands: CommandRun::of(command) }),
         1 => Just(QueueChange::Purge),
@@ -88,12 +93,13 @@ pub fn check(state: &dyn Read) -> Positions {
     let (view, streams) = (View::new(state), BTreeMap::from_iter(all::<Streams>(state)));
     let states = BTreeMap::from_iter(all_behind::<QueueStates>(state, QueueStates::PREFIX));
     let (mut tickets, mut timers, mut totals) = (Vec::new(), Vec::new(), QueueCounts::default());
-    let mut counts = BTreeMap::<_, QueueCounts>::new();
+    let (mut counts, mut alarms) = (BTreeMap::<_, QueueCounts>::new(), Vec::new());
     for ((queue, stream), row) in all_behind::<QueueRows>(state, QueueRows::PREFIX) {
         let bounds = states[&queue];
         if streams[&queue].deletion.is_none() {
             assert!(streams[&queue].delivers(&streams[&stream]));
-            assert!(row.state != RowState::Ahead || row.next > streams[&stream].tail.seq_num);
+            let flushed = streams[&stream].tail.seq_num;
+            assert!(row.state != RowState::Ahead || row.next >= flushed + u64::from(row.alarm_ms.is_none()));
         }
         if let RowState::Ready { ticket } = row.state {
             assert!((bounds.first_ticket..bounds.next_ticket).contains(&ticket));
@@ -102,6 +108,10 @@ pub fn check(state: &dyn Read) -> Positions {
         if let Some(ms) = row.state.timer_ms() {
             assert!((bounds.earliest_ms..=bounds.latest_ms).contains(&ms));
             timers.push(((queue, ms, stream), ()));
+        }
+        if let (RowState::Ahead, Some(ms)) = (row.state, row.alarm_ms) {
+            assert!((bounds.alarm_floor_ms, bounds.alarm_floor_stream) <= (ms, Some(stream)));
+            alarms.push(((queue, ms, stream), ()));
         }
         for counts in [counts.entry(queue).or_default(), &mut totals] {
             row.state
@@ -112,11 +122,18 @@ pub fn check(state: &dyn Read) -> Positions {
     }
     tickets.sort_unstable();
     timers.sort_unstable();
+    alarms.sort_unstable();
+    assert_eq!(all_behind::<QueueAlarms>(state, QueueAlarms::PREFIX), alarms);
+    assert_eq!(view.queue_totals().unwrap().alarms, alarms.len() as u64);
     assert_eq!(all_behind::<QueueTickets>(state, QueueTickets::PREFIX), tickets);
     assert_eq!(all_behind::<QueueTimers>(state, QueueTimers::PREFIX), timers);
     assert_eq!(view.queue_totals().unwrap().counts, totals);
     for (queue, state) in &states {
         assert!(streams[queue].is_queue());
+        assert_eq!(
+            state.alarms,
+            alarms.iter().filter(|(key, ())| key.0 == *queue).count() as u64
+        );
         assert_eq!(state.counts, counts.remove(queue).unwrap_or_default());
     }
     let live = Vec::from_iter(

@@ -134,8 +134,7 @@ fn naming() -> BoxedStrategy<Command> {
         ),
         2 => (names.clone(), stream_change(), class_name(), any::<bool>()).prop_map(
             |((b, s, _, now_ms), change, class_name, timed)| ReconfigureStream {
-                basin: basin(b), name: stream(s), change, class_name, now_ms: timed.then_some(now_ms)
-            }.into()
+                basin: basin(b), name: stream(s), change, class_name, now_ms: timed.then_some(now_ms), max_attempts: None }.into()
         ),
         3 => (names, any::<bool>()).prop_map(|((b, s, id, now_ms), meant)| {
             DeleteStream { basin: basin(b), name: stream(s), id: meant.then_some(StreamId(id)), now_ms }.into()

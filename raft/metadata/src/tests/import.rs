@@ -278,6 +278,7 @@ fn others_cannot_change_an_importing_stream_or_create_one_in_an_importing_basin(
             change: Default::default(),
             class_name: None,
             now_ms: None,
+            max_attempts: None,
         };
         assert_eq!(model.refused(reconfigure), Refused::Importing);
     }

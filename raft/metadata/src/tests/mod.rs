@@ -18,6 +18,7 @@ mod offers;
 mod placement;
 mod producers;
 mod queue;
+mod queue_alarms;
 mod quotas;
 mod random;
 mod random_durable;

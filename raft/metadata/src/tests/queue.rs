@@ -19,23 +19,23 @@ use crate::testing::random::{self, all_behind};
 use crate::testing::{durable, watch};
 use crate::version::{VERSION_MAX, Version};
 
-const QUEUE: StreamId = StreamId(100);
+pub(super) const QUEUE: StreamId = StreamId(100);
 const JOB_LEN: u32 = 4;
 
 /// Streams `s1` to `s3` are active, and the queue of the prefix `s` allows three attempts.
-fn queued() -> Model {
+pub(super) fn queued() -> Model {
     let mut model = Model::with_active(&[1, 2, 3]);
     model.ok(SetVersion { version: VERSION_MAX });
     model.ok(create(QUEUE.0, "s", 3));
     model
 }
 
-fn flush(model: &mut Model, streams: &[(u128, u64)]) {
+pub(super) fn flush(model: &mut Model, streams: &[(u128, u64)]) {
     model.ok(model.flush_of(streams));
     check(&model.state);
 }
 
-fn change(model: &mut Model, now_ms: u64, change: QueueChange) -> QueueOutcome {
+pub(super) fn change(model: &mut Model, now_ms: u64, change: QueueChange) -> QueueOutcome {
     let items = vec![QueueItem { queue: QUEUE, change }];
     let outcome = model.ok(ChangeQueues { items, now_ms })[0];
     check(&model.state);
@@ -43,7 +43,7 @@ fn change(model: &mut Model, now_ms: u64, change: QueueChange) -> QueueOutcome {
 }
 
 /// Leases for a second, with the time as the nonce. Returns the stream, its position and its failures.
-fn claim(model: &mut Model, now_ms: u64) -> Option<(u128, u64, u32)> {
+pub(super) fn claim(model: &mut Model, now_ms: u64) -> Option<(u128, u64, u32)> {
     let (nonce, lease_ms) = (now_ms, 1000);
     match change(
         model,
@@ -52,6 +52,7 @@ fn claim(model: &mut Model, now_ms: u64) -> Option<(u128, u64, u32)> {
             nonce,
             lease_ms,
             job_len: JOB_LEN,
+            worker: String::new(),
         },
     ) {
         Granted {
@@ -64,7 +65,7 @@ fn claim(model: &mut Model, now_ms: u64) -> Option<(u128, u64, u32)> {
     }
 }
 
-fn lease(stream: u128, nonce: u64) -> Lease {
+pub(super) fn lease(stream: u128, nonce: u64) -> Lease {
     let stream = StreamId(stream);
     Lease { stream, nonce }
 }
@@ -77,16 +78,17 @@ fn ack(model: &mut Model, lease: Lease, next: u64) -> QueueOutcome {
             lease,
             next,
             tail: None,
+            alarm_ms: None,
         },
     )
 }
 
-fn wake(model: &mut Model, stream: u128, tail: u64) {
+pub(super) fn wake(model: &mut Model, stream: u128, tail: u64) {
     let stream = StreamId(stream);
     assert_eq!(change(model, 0, QueueChange::Wake { stream, tail }), Done);
 }
 
-fn seek(model: &mut Model, now_ms: u64, stream: u128, next: Option<u64>) -> QueueOutcome {
+pub(super) fn seek(model: &mut Model, now_ms: u64, stream: u128, next: Option<u64>) -> QueueOutcome {
     let stream = StreamId(stream);
     change(
         model,
@@ -95,11 +97,13 @@ fn seek(model: &mut Model, now_ms: u64, stream: u128, next: Option<u64>) -> Queu
             stream,
             next,
             expected: None,
+            alarm_ms: None,
+            force: false,
         },
     )
 }
 
-fn state(model: &Model, stream: u128) -> Option<RowState> {
+pub(super) fn state(model: &Model, stream: u128) -> Option<RowState> {
     let row = model.view().queue_row(QUEUE, StreamId(stream)).unwrap();
     row.map(|it| it.state)
 }
@@ -169,7 +173,8 @@ fn failures_and_expired_leases_delay_and_then_park_a_stream() {
                 QueueChange::Fail {
                     lease,
                     error,
-                    tail: None
+                    tail: None,
+                    delay_ms: None
                 }
             ),
             Done
@@ -231,11 +236,13 @@ fn only_the_current_lease_changes_a_stream() {
             lease,
             next: 9,
             tail: None,
+            alarm_ms: None,
         },
         QueueChange::Fail {
             lease,
             error,
             tail: None,
+            delay_ms: None,
         },
         QueueChange::release(lease, 0),
     ] {
@@ -406,13 +413,25 @@ fn ensuring_changes_only_the_attempts() {
     assert!(Command::from(create(101, "s", 1)).needs() > Version(5));
 }
 
-fn row(model: &Model, stream: u128) -> QueueRow {
+pub(super) fn row(model: &Model, stream: u128) -> QueueRow {
     model.view().queue_row(QUEUE, StreamId(stream)).unwrap().unwrap()
 }
 
-fn fail(model: &mut Model, lease: Lease, tail: Option<u64>) {
+pub(super) fn fail(model: &mut Model, lease: Lease, tail: Option<u64>) {
     let error = String::new();
-    assert_eq!(change(model, 0, QueueChange::Fail { lease, error, tail }), Done);
+    assert_eq!(
+        change(
+            model,
+            0,
+            QueueChange::Fail {
+                lease,
+                error,
+                tail,
+                delay_ms: None
+            }
+        ),
+        Done
+    );
 }
 
 /// Flushes so many more records of `s1`, with these commands and this trim point.
@@ -423,7 +442,7 @@ fn flush_trimmed(model: &mut Model, records: u64, commands: &[u64], trim: u64) {
     check(&model.state);
 }
 
-fn skipped(model: &Model) -> u64 {
+pub(super) fn skipped(model: &Model) -> u64 {
     let (of_queue, totals) = (model.view().queue_state(QUEUE), model.view().queue_totals());
     let skipped = of_queue.unwrap().unwrap().skipped;
     assert_eq!(totals.unwrap().skipped, skipped);
@@ -462,7 +481,16 @@ fn an_acknowledgement_below_its_tail_leaves_the_stream_ready() {
         assert_eq!(claim(&mut model, 1), Some((1, next - 1, 0)));
         let (lease, tail) = (lease(1, 1), Some(2));
         assert_eq!(
-            change(&mut model, 0, QueueChange::Ack { lease, next, tail }),
+            change(
+                &mut model,
+                0,
+                QueueChange::Ack {
+                    lease,
+                    next,
+                    tail,
+                    alarm_ms: None
+                }
+            ),
             Done
         );
     }
@@ -478,6 +506,8 @@ fn a_seek_that_expects_another_position_changes_nothing() {
             stream: StreamId(1),
             next: Some(5),
             expected: Some(expected),
+            alarm_ms: None,
+            force: false,
         };
         assert_eq!(
             (change(&mut model, 0, seek), row(&model, 1).next),
@@ -549,6 +579,7 @@ fn expired_records_are_counted_although_a_dead_worker_has_them() {
         },
         class_name: None,
         now_ms: None,
+        max_attempts: None,
     });
     model.ok(ExpireSegments {
         stream: StreamId(1),
@@ -607,6 +638,7 @@ fn rows_have_no_new_fields_below_version_7() {
         nonce: 0,
         lease_ms: 1,
         job_len,
+        worker: String::new(),
     };
     change(&mut model, 0, claim(0));
     fail(&mut model, lease(1, 0), None);

@@ -47,6 +47,7 @@ fn change_basin(model: &mut Model, change: BasinReconfiguration) {
 
 fn reconfigure(change: StreamReconfiguration) -> ReconfigureStream {
     ReconfigureStream {
+        max_attempts: None,
         basin: basin_name(),
         name: stream_name("s"),
         change,
@@ -422,6 +423,7 @@ fn every_field_round_trips_by_create_and_patch() {
                         change,
                         class_name: None,
                         now_ms: None,
+                        max_attempts: None,
                     });
                     assert_eq!(model.stream(&patched).unwrap().config, wanted);
                 }

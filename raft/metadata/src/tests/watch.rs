@@ -210,6 +210,7 @@ fn the_fixed_configuration_and_the_prefix_never_change() {
         change: Default::default(),
         class_name: None,
         now_ms: None,
+        max_attempts: None,
     };
     (patch.change.retention, patch.change.timestamping_mode) = (Patch::Clear, Patch::Clear);
     model.ok(patch.clone());

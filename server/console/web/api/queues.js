@@ -3,7 +3,7 @@ import { ApiError, hasCode } from "./errors.js";
 import { streamRequest } from "./resources.js";
 import { backOff } from "./sleep.js";
 
-/** @typedef {"retry" | "skip one" | "skip all"} Seek */
+/** @typedef {"retry" | "end lease" | "skip one" | "skip all"} Seek */
 
 export const SEEK_NEEDS = "read, reconfigure-stream";
 const SEEK_STREAMS_MAX = 256;
@@ -28,7 +28,7 @@ export async function listQueued(ref, { state, start_after, limit }, signal) {
 /**
  * Returns how many streams the server has changed.
  * @param {StreamRef} ref
- * @param {{ streams: { stream: string, next?: bigint }[], expected?: { tag: string, next: bigint } }} body
+ * @param {{ streams: { stream: string, next?: bigint }[], expected?: { tag: string, next: bigint }, force?: boolean }} body
  */
 async function seek(ref, body) {
   /** @type {{ refused: unknown[] }} */
@@ -37,12 +37,14 @@ async function seek(ref, body) {
 }
 
 /** Changes nothing if the stream was replaced or its position has moved. @param {StreamRef} ref @param {QueuedStream} row @param {Seek} how */
-async function skip(ref, row, how) {
+async function seekIfUnchanged(ref, row, how) {
   const [next, tail] = [BigInt(row.next), BigInt(row.tail)];
-  const target = { stream: row.stream, next: how === "skip one" && next < tail ? next + 1n : tail };
+  const force = how === "end lease" || undefined;
+  const skipped = how === "skip one" && next < tail ? next + 1n : tail;
+  const target = { stream: row.stream, next: force ? undefined : skipped };
   for (let failures = 0; ; failures++) {
     try {
-      return await seek(ref, { streams: [target], expected: { tag: row.tag, next } });
+      return await seek(ref, { streams: [target], expected: { tag: row.tag, next }, force });
     } catch (error) {
       if (hasCode(error, "position_changed")) return 0;
       // Each stream takes a request, so skipping many can exceed a rate limit.
@@ -52,11 +54,12 @@ async function skip(ref, row, how) {
   }
 }
 
-/** Retries the streams, or skips records that they had when listed. @param {StreamRef} ref @param {QueuedStream[]} rows @param {Seek} how */
+/** Retries the streams, ends their leases, or skips records that they had when listed. @param {StreamRef} ref @param {QueuedStream[]} rows @param {Seek} how */
 export async function seekRows(ref, rows, how) {
   let changed = 0;
-  if (how === "retry") changed = await seek(ref, { streams: rows.map(({ stream }) => ({ stream })) });
-  else for (const row of rows) changed += await skip(ref, row, how);
+  const streams = rows.map(({ stream }) => ({ stream }));
+  if (how === "retry") changed = await seek(ref, { streams });
+  else for (const row of rows) changed += await seekIfUnchanged(ref, row, how);
   return { changed, unchanged: rows.length - changed };
 }
 

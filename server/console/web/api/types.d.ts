@@ -19,7 +19,7 @@ export interface Resource {
   expires_at?: string;
   forked_from?: string;
   watch?: { prefix: string };
-  queue?: { prefix: string; max_attempts: number };
+  queue?: { prefix: string; suffix?: string; max_attempts: number };
   summary?: StreamSummary;
 }
 
@@ -31,9 +31,14 @@ export interface QueuedStream {
   state: string;
   attempts: number;
   error: string | null;
+  worker?: string;
+  since?: number;
+  until?: number;
+  alarm_at?: number;
 }
 
 export interface QueuePage {
+  oldest_wait_secs?: number;
   counts: { ready: number; leased: number; delayed: number; parked: number };
   /** Records that were removed before a worker had handled them. */
   skipped?: number;

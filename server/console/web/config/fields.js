@@ -39,9 +39,9 @@ export function expiryText({ ttl_secs, expires_at }) {
   return ttl_secs ? `after ${duration(BigInt(ttl_secs))} idle` : expires_at && localMinute(expires_at);
 }
 
-/** The streams that a watch or queue covers. @param {{ prefix: string }} covering @returns {Child} */
-export function prefixText({ prefix }) {
-  return prefix ? ["prefix ", named(prefix)] : "all streams";
+/** The streams that a watch or queue covers. @param {{ prefix: string, suffix?: string }} covering @returns {Child} */
+export function prefixText({ prefix, suffix }) {
+  return [prefix ? ["prefix ", named(prefix)] : "all streams", suffix ? [" with suffix ", named(suffix)] : []];
 }
 
 /** @param {string} text @returns {StreamConfig["retention_policy"] | { age: bigint }} */

@@ -1,4 +1,4 @@
-// The confirmations of Retry and Skip.
+// The confirmations of Retry, Skip and End lease.
 /** @import { Seek } from "../api/queues.js" */
 /** @import { QueuedStream, StreamRef } from "../api/types.js" */
 import { seekParked, seekRows } from "../api/queues.js";
@@ -14,6 +14,14 @@ function report({ changed, unchanged }) {
   const summary = changed > 0 ? `Changed ${plural(changed, "stream")}.` : "Nothing was changed.";
   if (unchanged === 0) return toast(summary);
   toast(`${summary} ${plural(unchanged, "stream")} had meanwhile moved on, gone to a worker or been deleted.`, true);
+}
+
+/** @param {StreamRef} ref @param {QueuedStream} row @param {() => unknown} reload */
+export function endLeaseDialog(ref, row, reload) {
+  const submit = async () => report(await seekRows(ref, [row], "end lease"));
+  const effect = " goes to the next worker. Its current one cannot acknowledge, but may go on until it notices.";
+  const content = h("p", {}, "The job of ", named(row.stream), effect);
+  formDialog("End the lease?", { action: "End lease", danger: true, submit, done: reload }, content);
 }
 
 /**

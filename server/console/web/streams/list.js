@@ -29,9 +29,10 @@ export function createStreamDialog(basin) {
     "Leave it empty for all streams. Anyone who can read the watch sees their names and tails.",
   );
   const queue = checkbox("Create a queue, which hands the records of other streams to workers");
-  const [queued, attempts] = [input(), input({ type: "number", min: 1, value: 20 })];
+  const [queued, suffix, attempts] = [input(), input(), input({ type: "number", min: 1, value: 20 })];
   const queueFields = [
     field("Queued prefix", queued, "Leave it empty for all streams. Only new records are delivered."),
+    field("Queued suffix", suffix, "Optional. Only names that also end with it are delivered, as in .chat."),
     field("Max attempts", attempts, "A stream is parked after this many failures without progress."),
   ];
   for (const control of [prefix, queued]) {
@@ -56,7 +57,9 @@ export function createStreamDialog(basin) {
     const ref = { basin, stream: name.value };
     await createStream(ref, editor.changes() ?? {}, {
       ...(watch.box.checked && { watch: { prefix: prefix.value } }),
-      ...(queue.box.checked && { queue: { prefix: queued.value, max_attempts: Number(attempts.value) } }),
+      ...(queue.box.checked && {
+        queue: { prefix: queued.value, suffix: suffix.value || undefined, max_attempts: Number(attempts.value) },
+      }),
     });
     return streamHref(ref);
   };

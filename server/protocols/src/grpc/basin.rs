@@ -33,10 +33,17 @@ impl BasinService for Basin {
         let watch = request
             .watch
             .map(|Watch { prefix, strip_prefix }| WatchSpec { prefix, strip_prefix });
-        let queue = request.queue.map(|Queue { prefix, max_attempts }| QueueSpec {
-            prefix,
-            max_attempts: max_attempts.unwrap_or(QUEUE_ATTEMPTS_DEFAULT),
-        });
+        let queue = request.queue.map(
+            |Queue {
+                 prefix,
+                 max_attempts,
+                 suffix,
+             }| QueueSpec {
+                prefix,
+                suffix,
+                max_attempts: max_attempts.unwrap_or(QUEUE_ATTEMPTS_DEFAULT),
+            },
+        );
         let done = access.create_stream(&basin, name, create, watch, queue).await?;
         Ok(Response::new(CreateStreamResponse {
             outcome: outcome(done.outcome).into(),
@@ -115,9 +122,12 @@ impl BasinService for Basin {
         let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
         let change = request.change.unwrap_or_default().try_into().map_err(invalid)?;
-        let config = access.reconfigure_stream(&basin, &name, change).await;
+        let config = access
+            .reconfigure_stream(&basin, &name, change, request.max_attempts)
+            .await;
         Ok(Response::new(ReconfigureStreamResponse {
             config: Some(config?.into()),
+            max_attempts: request.max_attempts,
         }))
     }
 
@@ -145,6 +155,7 @@ impl BasinService for Basin {
         let link = access.read_link(&basin, &name, expiry)?;
         Ok(Response::new(CreateReadLinkResponse {
             path: link.path,
+            durable_path: Some(link.durable_path),
             expires_at_ms: link.expires_at_ms,
         }))
     }
@@ -162,6 +173,7 @@ fn info(stream: types::StreamInfo) -> grpc::StreamInfo {
             .map(|WatchSpec { prefix, strip_prefix }| Watch { prefix, strip_prefix }),
         queue: stream.queue.map(|it| Queue {
             prefix: it.prefix,
+            suffix: it.suffix,
             max_attempts: Some(it.max_attempts),
         }),
         content_type: stream.durable.content_type.map(|it| it.to_string()),

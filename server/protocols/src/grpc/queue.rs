@@ -42,7 +42,10 @@ async fn claim(mut request: Request) -> Reply {
     let envelope = request.extensions_mut().remove::<Envelope>();
     let request: ClaimRequest = small(request).await?;
     let (basin, queue) = (names::basin(&request.basin)?, names::stream(&request.queue)?);
-    let ack = request.ack.map(|it| parse_ack(&it.lease, it.next)).transpose()?;
+    let ack = request
+        .ack
+        .map(|it| parse_ack(&it.lease, it.next, it.alarm_at))
+        .transpose()?;
     let no_job = ClaimResponse {
         acked: ack.is_some(),
         ..ClaimResponse::default()
@@ -55,6 +58,7 @@ async fn claim(mut request: Request) -> Reply {
         wait: request.wait_ms.map(Duration::from_millis),
         lease_secs: request.lease_secs,
         count: request.count,
+        worker: request.worker,
         max_bytes: request.max_bytes,
         rendering: Rendering::Protobuf,
         requires_text: false,
@@ -76,6 +80,8 @@ async fn claim(mut request: Request) -> Reply {
         attempt: claimed.attempt,
         skipped: claimed.skipped,
         closed: claimed.closed,
+        now: claimed.now,
+        alarm_at: claimed.alarm_at,
         ..no_job
     };
     // Both messages have their batch in field 1, so the records follow the other fields without a copy.
@@ -98,8 +104,9 @@ async fn ack(mut request: Request) -> Reply {
         queue,
         lease,
         next,
+        alarm_at,
     } = small(request).await?;
-    let request = parse_ack(&lease, next)?;
+    let request = parse_ack(&lease, next, alarm_at)?;
     access
         .ack(&names::basin(&basin)?, &names::stream(&queue)?, request)
         .await?;
@@ -131,10 +138,12 @@ async fn fail(mut request: Request) -> Reply {
         queue,
         lease,
         error,
+        retry_secs,
     } = small(request).await?;
     let request = json::FailRequest {
         lease: parse_lease(&lease)?,
         error: Some(error),
+        retry_secs,
     };
     access
         .fail(&names::basin(&basin)?, &names::stream(&queue)?, request)
@@ -149,16 +158,19 @@ async fn seek(mut request: Request) -> Reply {
         queue,
         streams,
         expected,
+        force,
     } = Incoming::new(request, SEEK_LEN_MAX)?.only().await?;
     let targets = streams.into_iter().map(|it| {
         Ok(json::SeekTarget {
             stream: names::stream(&it.stream)?,
             next: it.next,
+            alarm_at: it.alarm_at,
         })
     });
     let request = json::SeekRequest {
         streams: targets.collect::<Result<_, Status>>()?,
         expected: expected.map(|ExpectedPosition { tag, next }| json::ExpectedPosition { tag, next }),
+        force,
     };
     let response = access
         .seek(&names::basin(&basin)?, &names::stream(&queue)?, request)
@@ -189,6 +201,10 @@ async fn list(mut request: Request) -> Reply {
         state: it.state.as_str().to_owned(),
         attempts: it.attempts,
         error: it.error,
+        worker: it.worker,
+        since: it.since,
+        until: it.until,
+        alarm_at: it.alarm_at,
     });
     Ok(reply::message(&ListQueuedResponse {
         ready: page.counts.ready,
@@ -196,13 +212,18 @@ async fn list(mut request: Request) -> Reply {
         delayed: page.counts.delayed,
         parked: page.counts.parked,
         skipped: page.skipped,
+        oldest_wait_secs: page.oldest_wait_secs,
         streams: streams.collect(),
         next_start_after: page.next_start_after,
     }))
 }
 
-fn parse_ack(lease: &str, next: u64) -> Result<json::AckRequest, ServiceError> {
-    parse_lease(lease).map(|lease| json::AckRequest { lease, next })
+fn parse_ack(lease: &str, next: u64, alarm_at: Option<u64>) -> Result<json::AckRequest, ServiceError> {
+    parse_lease(lease).map(|lease| json::AckRequest {
+        lease,
+        next,
+        alarm_at,
+    })
 }
 
 fn parse_lease(text: &str) -> Result<Lease, ServiceError> {

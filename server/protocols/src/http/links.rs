@@ -37,6 +37,8 @@ struct LinkResponse {
     /// `None` if the request named no host.
     url: Option<String>,
     path: String,
+    durable_url: Option<String>,
+    durable_path: String,
     expires_at: Rfc3339,
 }
 
@@ -62,9 +64,12 @@ pub(super) async fn create(
         }
     };
     let link = call.access.read_link(&basin, &stream, expiry)?;
+    let origin = origin(&parts, app.has_tls);
     let response = LinkResponse {
-        url: origin(&parts, app.has_tls).map(|origin| origin + &link.path),
+        url: origin.clone().map(|origin| origin + &link.path),
         path: link.path,
+        durable_url: origin.map(|origin| origin + &link.durable_path),
+        durable_path: link.durable_path,
         expires_at: Rfc3339(link.expires_at_ms),
     };
     Ok(reply::json(StatusCode::CREATED, &response))

@@ -42,6 +42,7 @@ pub(super) async fn claim(
         wait: request.wait.map(|secs| Duration::from_secs(secs.into())),
         lease_secs: request.lease_secs,
         count: request.count,
+        worker: request.worker,
         max_bytes: request.max_bytes,
         rendering: Rendering::Json,
         requires_text: format == Format::Raw,

@@ -140,10 +140,11 @@ pub(super) async fn reconfigure(
 ) -> Result<Response, Failure> {
     let budget = call.authorize(Some(&basin), Some(&stream))?;
     let change: json::StreamReconfiguration =
-        required_config(&budget, &headers, body, ConfigLayout::Stream).await?;
+        required_config(&budget, &headers, body, ConfigLayout::StreamChange).await?;
+    let max_attempts = change.queue.map(|it| it.max_attempts);
     let config = call
         .access
-        .reconfigure_stream(&basin, &stream, change.into())
+        .reconfigure_stream(&basin, &stream, change.into(), max_attempts)
         .await?;
     Ok(reply::json(StatusCode::OK, &json::StreamConfig::from(config)))
 }

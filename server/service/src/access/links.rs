@@ -40,6 +40,8 @@ pub enum LinkExpiry {
 pub struct ReadLink {
     /// With the query; valid on every node.
     pub path: String,
+    /// The same for Durable Streams clients.
+    pub durable_path: String,
     pub expires_at_ms: u64,
 }
 
@@ -58,6 +60,7 @@ impl Access {
         let stream = utf8_percent_encode(stream, ESCAPED);
         Ok(ReadLink {
             path: format!("/v1/streams/{stream}/records?link={}", link.reveal()),
+            durable_path: format!("/b/{basin}/v1/stream/{stream}?link={}", link.reveal()),
             expires_at_ms: link.expires_at_ms,
         })
     }

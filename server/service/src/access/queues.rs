@@ -48,14 +48,18 @@ impl Access {
         Ok((queue, whole))
     }
 
-    /// Removes the caller's automatic prefix. A prefix outside the caller's scope is shown empty.
+    /// Removes the caller's automatic prefix. If the prefix is outside the caller's scope, it and the suffix are shown empty.
     pub(super) fn shown_queue(&self, spec: QueueSpec) -> QueueSpec {
         let shown = spec.prefix.strip_prefix(self.ctx.caller.stream_prefix());
-        let prefix = shown
+        let (prefix, suffix) = shown
             .filter(|_| self.sees_all(&spec.prefix))
-            .unwrap_or_default()
-            .to_owned();
-        QueueSpec { prefix, ..spec }
+            .map(|prefix| (prefix.to_owned(), spec.suffix))
+            .unwrap_or_default();
+        QueueSpec {
+            prefix,
+            suffix,
+            ..spec
+        }
     }
 
     /// One that may wait counts as a session until it is answered.
@@ -73,7 +77,7 @@ impl Access {
         tokio::select! {
             biased;
             why = self.ending(Permission::Any) => Err(why),
-            job = queue.claim(options) => job.map_err(|error| self.redact_error(error)),
+            job = queue.claim(&options) => job.map_err(|error| self.redact_error(error)),
         }
     }
 
@@ -84,7 +88,7 @@ impl Access {
         request: AckRequest,
     ) -> Result<(), ServiceError> {
         let (queue, _) = self.enter_queue(Operation::Append, basin, name).await?;
-        let done = queue.ack(request.lease, request.next).await;
+        let done = queue.ack(request).await;
         done.map_err(|error| self.redact_error(error))
     }
 
@@ -106,9 +110,7 @@ impl Access {
         request: FailRequest,
     ) -> Result<(), ServiceError> {
         let (queue, _) = self.enter_queue(Operation::Append, basin, name).await?;
-        let done = queue
-            .fail(request.lease, &request.error.unwrap_or_default())
-            .await;
+        let done = queue.fail(request).await;
         done.map_err(|error| self.redact_error(error))
     }
 

@@ -58,6 +58,13 @@ impl Access {
             .stream_summary(Lookup::existing(&self.ctx, basin, &whole));
         let mut summary = timeout(SUMMARY_TIMEOUT, asked).await.ok()?.ok()?;
         summary.bytes = summary.bytes.filter(|_| may(Operation::StreamMetrics));
+        let listed = self.ctx.caller.listed(|scope| &scope.streams);
+        summary.queues.retain(|queue| listed.contain(queue));
+        summary.queues = summary
+            .queues
+            .iter()
+            .filter_map(|it| self.ctx.caller.shown(it))
+            .collect();
         Some(summary)
     }
 
@@ -159,9 +166,12 @@ impl Access {
         basin: &BasinName,
         name: &StreamName,
         change: Named<StreamReconfiguration>,
+        max_attempts: Option<u32>,
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         let whole = self.enter(Operation::ReconfigureStream, basin, name)?;
-        let change = self.frontend.reconfigure_stream(&self.ctx, basin, &whole, change);
+        let change = self
+            .frontend
+            .reconfigure_stream(&self.ctx, basin, &whole, change, max_attempts);
         change.await.map_err(|error| self.redact_error(error))
     }
 

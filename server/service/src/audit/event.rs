@@ -70,6 +70,12 @@ pub enum Detail {
     /// The number of streams in a queue's seek.
     Seek {
         seek: usize,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+    },
+    /// Of a queue that is changed.
+    MaxAttempts {
+        max_attempts: u32,
     },
     /// Of an operator's command.
     Command {

@@ -65,6 +65,7 @@ impl Frontend {
             imports_enabled: true,
             watches_enabled: true,
             queues_enabled: self.metadata.has_feature(Feature::Queues).await?,
+            alarms_enabled: self.metadata.has_feature(Feature::Alarms).await?,
             durable_streams_enabled: true,
         })
     }

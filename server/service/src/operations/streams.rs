@@ -14,6 +14,7 @@ use millrace_metadata::command::{
 };
 use millrace_metadata::query::StreamRecord;
 use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
@@ -27,7 +28,7 @@ use super::convert::{provisioned_stream, stream_info};
 use super::owner::{OWNER_TIMEOUT, Search};
 use super::types::{CreateStream, ListRequest, Page, Provisioned, StreamInfo};
 use super::{Frontend, change_error, read_error};
-use crate::audit::Subject;
+use crate::audit::{Detail, Subject};
 use crate::context::RequestContext;
 
 impl Frontend {
@@ -265,8 +266,14 @@ impl Frontend {
             config: change,
             class_name,
         }: Named<StreamReconfiguration>,
+        max_attempts: Option<u32>,
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         self.admit()?;
+        if max_attempts.is_some() {
+            self.metadata
+                .require_feature("changing max_attempts", Feature::Alarms)
+                .await?;
+        }
         change
             .apply(&StreamConfig::default())
             .validate()
@@ -281,8 +288,12 @@ impl Frontend {
             change,
             class_name,
             now_ms,
+            max_attempts,
         };
-        let subject = Subject::stream(basin, name);
+        let mut subject = Subject::stream(basin, name);
+        if let Some(max_attempts) = max_attempts {
+            subject = subject.with(Detail::MaxAttempts { max_attempts });
+        }
         let reply = self
             .metadata
             .propose(ctx, command, |_| Some((Operation::ReconfigureStream, subject)))

@@ -2,9 +2,11 @@
 
 use millrace_api::id::StreamId;
 use millrace_api::json::StreamSummary;
+use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
 use millrace_api::read::Seek;
 use millrace_metadata::error::StoreError;
+use millrace_metadata::query::StreamRecord;
 use millrace_server_base::error::ServiceError;
 use millrace_server_channel::handle::{ChannelHandle, ReadBounds};
 use millrace_server_channel::message::{ReadView, Refusal};
@@ -23,7 +25,24 @@ impl Frontend {
             tail: view.tail,
             closed: view.closed_at.is_some(),
             storage_class: self.class_of(&resolved).into(),
+            queues: self
+                .queue_names(&resolved.record)
+                .map_err(|error| read_error(&error.into()))?,
         })
+    }
+
+    fn queue_names(&self, stream: &StreamRecord) -> Result<Vec<StreamName>, StoreError> {
+        let (state, mut names) = (self.meta.state(), Vec::new());
+        for (id, _) in state.queues_of(stream.basin, &stream.name)? {
+            names.extend(
+                state
+                    .stream_by_id(id)?
+                    .filter(|it| it.delivers(stream))
+                    .map(|it| it.name),
+            );
+        }
+        names.sort();
+        Ok(names)
     }
 
     /// `records` times the average size of those in segments and those that the owner has counted. This is exact unless a

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AckRequest, Claimed, Lease, first_binary_record};
-use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX};
+use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX, WORKER_LABEL_LEN_MAX};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
@@ -14,7 +15,7 @@ use millrace_server_base::error::ServiceError;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::read::Reader;
-use super::{Queue, failure, is_deleted, lease_ms};
+use super::{Queue, is_deleted, lease_ms, stored_error};
 use crate::metadata::read_error;
 use crate::operations::{ReadMemory, Rendering};
 use crate::queue_inbox::{Answer, Grant};
@@ -24,11 +25,13 @@ use crate::queue_inbox::{Answer, Grant};
 const OVERTIME: Duration = Duration::from_secs(2);
 
 /// `None` takes the default.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ClaimOptions {
     pub wait: Option<Duration>,
     pub lease_secs: Option<u32>,
     pub count: Option<u32>,
+    /// A label for the queue's list.
+    pub worker: Option<String>,
     /// A larger job is left to another claim, and this one ends without a job.
     pub max_bytes: Option<u32>,
     pub rendering: Rendering,
@@ -39,11 +42,11 @@ pub struct ClaimOptions {
 }
 
 impl ClaimOptions {
-    pub fn may_wait(self) -> bool {
+    pub fn may_wait(&self) -> bool {
         self.ack.is_none() && self.wait != Some(Duration::ZERO)
     }
 
-    fn job_len(self) -> u32 {
+    fn job_len(&self) -> u32 {
         self.count.unwrap_or(u32::MAX).min(BATCH_RECORDS_MAX as u32)
     }
 }
@@ -60,10 +63,19 @@ pub struct Job {
 
 impl Queue<'_> {
     /// `None` if no work came. Cancel safe: an undelivered lease is returned.
-    pub async fn claim(&self, options: ClaimOptions) -> Result<Option<Job>, ServiceError> {
+    pub async fn claim(&self, options: &ClaimOptions) -> Result<Option<Job>, ServiceError> {
         let lease_ms = lease_ms(options.lease_secs)?;
         if options.count == Some(0) {
             return Err(ServiceError::invalid("count must be at least 1 (got 0)"));
+        }
+        if let Some(len) = options
+            .worker
+            .as_ref()
+            .map(String::len)
+            .filter(|len| *len > WORKER_LABEL_LEN_MAX)
+        {
+            let why = format!("worker must be at most {WORKER_LABEL_LEN_MAX} bytes (got {len})");
+            return Err(ServiceError::invalid(why));
         }
         if let Some(ack) = options.ack {
             return self.ack_and_claim(ack, lease_ms, options).await;
@@ -72,7 +84,7 @@ impl Queue<'_> {
         loop {
             self.admit_claim()?;
             let is_last = Instant::now() >= deadline + OVERTIME;
-            let Some(grant) = self.lease(lease_ms, options.job_len(), deadline).await? else {
+            let Some(grant) = self.lease(lease_ms, options, deadline).await? else {
                 return Ok(None);
             };
             let job = self.deliver(grant, lease_ms, options, is_last).await?;
@@ -86,19 +98,19 @@ impl Queue<'_> {
     /// learn that it is committed. A stream that cannot be read is left to a claim that can report that.
     async fn ack_and_claim(
         &self,
-        AckRequest { lease, next }: AckRequest,
+        ack: AckRequest,
         lease_ms: u64,
-        options: ClaimOptions,
+        options: &ClaimOptions,
     ) -> Result<Option<Job>, ServiceError> {
         if options.wait.is_some_and(|wait| !wait.is_zero()) {
             return Err(ServiceError::invalid(
                 "a claim with `ack` does not wait; leave out the wait, and claim again if no job comes",
             ));
         }
-        let ack = self.acknowledgement(lease, next).await?;
+        let ack = self.acknowledgement(ack).await?;
         let claim = async {
             self.admit_claim()?;
-            self.change(self.new_claim(lease_ms, options.job_len())).await
+            self.change(self.new_claim(lease_ms, options)).await
         };
         let (acked, claimed) = tokio::join!(biased; self.with_lease(ack), claim);
         acked?;
@@ -118,25 +130,38 @@ impl Queue<'_> {
         self.take_batch()
     }
 
-    fn new_claim(&self, lease_ms: u64, job_len: u32) -> QueueChange {
+    fn new_claim(&self, lease_ms: u64, options: &ClaimOptions) -> QueueChange {
         QueueChange::Claim {
             nonce: self.frontend.env.random_u128() as u64,
             lease_ms,
             job_len: if self.has(Feature::QueueJobEnds) {
-                job_len
+                options.job_len()
             } else {
                 0
             },
+            worker: if self.has(Feature::Alarms) {
+                self.worker_label(options)
+            } else {
+                String::new()
+            },
         }
+    }
+
+    fn worker_label(&self, options: &ClaimOptions) -> String {
+        let given = options.worker.clone().filter(|it| !it.is_empty());
+        given
+            .or_else(|| self.ctx.caller.token_id().map(ToString::to_string))
+            .or_else(|| self.ctx.address().map(|it| it.to_string()))
+            .unwrap_or_default()
     }
 
     async fn lease(
         &self,
         lease_ms: u64,
-        job_len: u32,
+        options: &ClaimOptions,
         deadline: Instant,
     ) -> Result<Option<Grant>, ServiceError> {
-        let claim = || self.new_claim(lease_ms, job_len);
+        let claim = || self.new_claim(lease_ms, options);
         let waits = Instant::now() < deadline;
         if waits {
             tokio::select! {
@@ -178,7 +203,7 @@ impl Queue<'_> {
         &self,
         grant: Grant,
         lease_ms: u64,
-        options: ClaimOptions,
+        options: &ClaimOptions,
         may_be_empty: bool,
     ) -> Result<Option<Job>, ServiceError> {
         let (mut renewed, lease) = (grant.since, grant.lease);
@@ -187,16 +212,8 @@ impl Queue<'_> {
             return Ok(None);
         };
         let Some(name) = self.ctx.caller.shown(&stream.name) else {
-            return self
-                .end(
-                    grant,
-                    failure(
-                        lease,
-                        "the worker's access token has no name for this stream",
-                        None,
-                    ),
-                )
-                .await;
+            let why = "the worker's access token has no name for this stream";
+            return self.end(grant, failure(lease, why)).await;
         };
         let reader = Reader {
             queue: self,
@@ -250,11 +267,18 @@ impl Queue<'_> {
             closed,
             ..
         } = job.claimed;
-        let is_empty = job.parts.is_empty() && skipped == 0 && !closed;
+        let has_alarm = job.claimed.has_due_alarm() && !planted(Bug::QueueAlarmJobAcked);
+        let is_empty = job.parts.is_empty() && skipped == 0 && !closed && !has_alarm;
         // A worker's acknowledgement has to make progress.
         if is_empty && (!may_be_empty || next == grant.next) {
             let tail = self.takes_tails().then_some(tail);
-            return self.end(grant, QueueChange::Ack { lease, next, tail }).await;
+            let ack = QueueChange::Ack {
+                lease,
+                next,
+                tail,
+                alarm_ms: None,
+            };
+            return self.end(grant, ack).await;
         }
         // The worker counts its lease from the response, and this renewal may take as long to commit as the claim.
         if renewed.elapsed() > Duration::from_millis(lease_ms / 3)
@@ -298,11 +322,9 @@ impl Queue<'_> {
         let lease = grant.lease;
         let change = match (error.code(), error.retry_after()) {
             _ if is_deleted(&error) => {
-                return self
-                    .end(grant, failure(lease, "the stream is deleted", None))
-                    .await;
+                return self.end(grant, failure(lease, "the stream is deleted")).await;
             }
-            _ if is_streams_fault(&error) => failure(lease, &error.to_string(), None),
+            _ if is_streams_fault(&error) => failure(lease, &error.to_string()),
             // Other streams go first meanwhile.
             (Some(ErrorCode::Storage | ErrorCode::RateLimited), Some(delay)) => {
                 QueueChange::release(lease, delay.as_millis() as u64)
@@ -319,7 +341,7 @@ impl Queue<'_> {
 
     /// Leaves the stream to another claim. It keeps its turn only if this one has an acknowledgement, because the worker's
     /// next claim then has none. Otherwise a stream that every claim leaves would hold up all others.
-    async fn leave(&self, grant: Grant, options: ClaimOptions) -> Result<Option<Job>, ServiceError> {
+    async fn leave(&self, grant: Grant, options: &ClaimOptions) -> Result<Option<Job>, ServiceError> {
         let release = QueueChange::Release {
             lease: grant.lease,
             delay_ms: 0,
@@ -332,6 +354,15 @@ impl Queue<'_> {
         self.change(change).await?;
         grant.keep();
         Ok(None)
+    }
+}
+
+fn failure(lease: Lease, error: &str) -> QueueChange {
+    QueueChange::Fail {
+        lease,
+        error: stored_error(error),
+        tail: None,
+        delay_ms: None,
     }
 }
 

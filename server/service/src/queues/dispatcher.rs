@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::lane::{Lane, Round, Step};
-use super::monitoring::warn_of_skipped;
+use super::monitoring::{measure_oldest_wait, warn_of_skipped};
 use super::rotation::Rotation;
 use crate::metadata::change_error;
 use crate::operations::Frontend;
@@ -37,7 +37,7 @@ const ITEM_COST: Duration = Duration::from_micros(30);
 /// Several times the resolution of timers.
 const BURST: Duration = Duration::from_millis(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Waiting claims look for due leases and delays this often.
+/// Waiting claims look for due leases, delays and alarms this often.
 const TICK: Duration = Duration::from_millis(500);
 /// All notes are checked, and all waiting claims look whether their queues still exist.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -94,11 +94,12 @@ impl Dispatcher {
             stop.cancelled().await;
             sleep(STOP_TIMEOUT).await;
         };
-        let meta = self.frontend.meta.clone();
+        let frontend = self.frontend.clone();
         tokio::select! {
             biased;
             () = self.work(&stop) => {}
-            () = warn_of_skipped(&meta) => {}
+            () = warn_of_skipped(&frontend.meta) => {}
+            () = measure_oldest_wait(&frontend) => {}
             () = timed_out => {}
         }
     }

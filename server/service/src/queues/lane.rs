@@ -45,7 +45,7 @@ pub struct Lane {
     waiting: VecDeque<Request>,
     /// A round's number, and how many more claims it may propose.
     claimable: (u64, usize),
-    /// At the last check, a lease or delay could make work ready without any change.
+    /// At the last check, a lease, delay or alarm could make work ready without any change.
     has_timers: bool,
     notes: BTreeMap<StreamId, Note>,
     unchecked: VecDeque<StreamId>,
@@ -147,7 +147,7 @@ impl Lane {
         let Some(state) = view.queue_state(queue)?.filter(|_| is_live) else {
             return Ok(most);
         };
-        self.has_timers = state.has_timers();
+        self.has_timers = state.has_timers() || state.alarms > 0;
         view.claimable(queue, &state, now_ms, most)
     }
 

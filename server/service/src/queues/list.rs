@@ -42,14 +42,20 @@ impl Queue<'_> {
         let prefix = format!("{}{}", self.ctx.caller.stream_prefix(), request.prefix);
         let read = self.frontend.meta.state().at_once(|view| {
             let counts = view.queue_counts(self.record.id, now_ms)?;
-            let skipped = view.queue_state(self.record.id)?.unwrap_or_default().skipped;
-            Ok::<_, StoreError>((counts, skipped, self.positions(view, ids, &prefix)?))
+            let state = view.queue_state(self.record.id)?.unwrap_or_default();
+            let wait_ms = view.oldest_wait_ms(self.record.id, &state, now_ms)?;
+            Ok::<_, StoreError>((
+                counts,
+                state.skipped,
+                wait_ms,
+                self.positions(view, ids, &prefix)?,
+            ))
         });
-        let (counts, skipped, mut positions) = read.map_err(|error| read_error(&error.into()))?;
-        // The page has paid for no error text, and a page of rows for no name.
-        let unpaid = positions
-            .iter()
-            .map(|(record, row)| row.error.len() + status.map_or(0, |_| record.name.len()));
+        let (counts, skipped, wait_ms, mut positions) = read.map_err(|error| read_error(&error.into()))?;
+        // The page has paid for no error text or label, and a page of rows for no name.
+        let unpaid = positions.iter().map(|(record, row)| {
+            row.error.len() + row.worker.len() + status.map_or(0, |_| record.name.len())
+        });
         let count = limited.map_or(positions.len(), |it| charge_what_fits(it, unpaid));
         if count < positions.len() {
             positions.truncate(count);
@@ -69,6 +75,7 @@ impl Queue<'_> {
         Ok(ListQueuedResponse {
             counts,
             skipped,
+            oldest_wait_secs: wait_ms / 1000,
             streams: streams.collect(),
             next_start_after,
         })
@@ -120,7 +127,7 @@ impl Queue<'_> {
         let rate = limited.and_then(Limited::read_rate);
         let limit =
             page_limit(request.limit).min(rate.map_or(usize::MAX, |it| it as usize / LISTED_BYTES + 1));
-        let matching = rows.iter().filter(|(_, row)| row.state.status(now_ms) == status);
+        let matching = rows.iter().filter(|(_, row)| row.status(now_ms) == status);
         let ids: Vec<_> = matching.map(|(id, _)| *id).take(limit).collect();
         limited.inspect(|it| it.has_read(rows.len() * ROW_BYTES + ids.len() * LISTED_BYTES));
         let last = ids.get(limit - 1).or(rows.get(ROWS_MAX - 1).map(|(id, _)| id));
@@ -175,8 +182,12 @@ impl Queue<'_> {
             state: if is_waking {
                 QueueStatus::Ready
             } else {
-                row.state.status(now_ms)
+                row.status(now_ms)
             },
+            since: row.status_since_ms(now_ms),
+            until: row.state.timer_ms().filter(|ms| *ms > now_ms),
+            alarm_at: row.alarm_ms,
+            worker: (!row.worker.is_empty()).then_some(row.worker),
             attempts: row.attempts,
             error: (row.attempts > 0).then_some(row.error),
         })

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
-use millrace_api::json::Lease;
-use millrace_api::limits::{LEASE_DEFAULT, LEASE_MAX, QUEUE_ERROR_LEN_MAX};
+use millrace_api::json::{AckRequest, FailRequest, Lease, alarm_time};
+use millrace_api::limits::{LEASE_DEFAULT, LEASE_MAX, QUEUE_ERROR_LEN_MAX, RETRY_DELAY_MAX};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::SeqNum;
 use millrace_metadata::command::{QueueChange, QueueOutcome};
@@ -86,17 +86,31 @@ impl<'a> Queue<'a> {
         self.record.watch.as_ref().map_or("", |it| &it.spec.prefix)
     }
 
-    /// On `Ok`, the position is durable and the lease has ended. Without progress it is a failure, or the job would
-    /// return at once, for ever.
-    pub async fn ack(&self, lease: Lease, next: SeqNum) -> Result<(), ServiceError> {
-        self.with_lease(self.acknowledgement(lease, next).await?).await
+    /// On `Ok`, the position and the alarm are durable, and the lease has ended. Unless it advances or consumes an alarm,
+    /// it is a failure, or the job would return at once, for ever.
+    pub async fn ack(&self, request: AckRequest) -> Result<(), ServiceError> {
+        self.with_lease(self.acknowledgement(request).await?).await
     }
 
-    async fn acknowledgement(&self, lease: Lease, next: SeqNum) -> Result<QueueChange, ServiceError> {
+    async fn acknowledgement(
+        &self,
+        AckRequest {
+            lease,
+            next,
+            alarm_at,
+        }: AckRequest,
+    ) -> Result<QueueChange, ServiceError> {
+        let alarm_ms = self.alarm_ms(alarm_at).await?;
         let row = self.leased_row(lease).await?;
         let position = row.next;
-        if next == position && !planted(Bug::QueueStalledAckIsFree) {
-            return self.failure_of(lease, &row, NO_PROGRESS).await;
+        if next == position && !row.has_due_alarm() && !planted(Bug::QueueStalledAckIsFree) {
+            if alarm_ms.is_some() {
+                return Err(ServiceError::invalid(
+                    "an ack with `alarm_at` must move `next` or consume an alarm; acknowledge the records and read \
+                     them again when the alarm is due, or use `fail` with `retry_secs`",
+                ));
+            }
+            return self.failure_of(lease, &row, NO_PROGRESS, None).await;
         }
         if next < position {
             let why = format!(
@@ -120,7 +134,26 @@ impl<'a> Queue<'a> {
         } else {
             self.tail_if_near(&stream, next.max(row.retry_end)).await
         };
-        Ok(QueueChange::Ack { lease, next, tail })
+        Ok(QueueChange::Ack {
+            lease,
+            next,
+            tail,
+            alarm_ms,
+        })
+    }
+
+    /// The time to store for a requested alarm.
+    async fn alarm_ms(&self, requested: Option<u64>) -> Result<Option<u64>, ServiceError> {
+        let Some(requested) = requested else {
+            return Ok(None);
+        };
+        self.frontend
+            .metadata
+            .require_feature("alarm_at", Feature::Alarms)
+            .await?;
+        alarm_time(requested, self.frontend.clock.time_for_expiry())
+            .map(Some)
+            .map_err(ServiceError::invalid)
     }
 
     pub async fn extend(&self, lease: Lease, lease_secs: Option<u32>) -> Result<(), ServiceError> {
@@ -135,9 +168,30 @@ impl<'a> Queue<'a> {
         self.with_lease(QueueChange::Extend { lease, lease_ms }).await
     }
 
-    pub async fn fail(&self, lease: Lease, error: &str) -> Result<(), ServiceError> {
-        let row = self.leased_row(lease).await?;
-        self.with_lease(self.failure_of(lease, &row, error).await?).await
+    pub async fn fail(
+        &self,
+        FailRequest {
+            lease,
+            error,
+            retry_secs,
+        }: FailRequest,
+    ) -> Result<(), ServiceError> {
+        if let Some(secs) = retry_secs.map(u64::from) {
+            let most = RETRY_DELAY_MAX.as_secs();
+            if secs > most {
+                return Err(ServiceError::invalid(format!(
+                    "retry_secs must be at most {most} (got {secs}); to wait longer, acknowledge the records with an alarm, and \
+                     read them again when it is due"
+                )));
+            }
+            self.frontend
+                .metadata
+                .require_feature("retry_secs", Feature::Alarms)
+                .await?;
+        }
+        let (row, error) = (self.leased_row(lease).await?, error.unwrap_or_default());
+        self.with_lease(self.failure_of(lease, &row, &error, retry_secs).await?)
+            .await
     }
 
     async fn failure_of(
@@ -145,12 +199,18 @@ impl<'a> Queue<'a> {
         lease: Lease,
         row: &QueueRow,
         error: &str,
+        retry_secs: Option<u32>,
     ) -> Result<QueueChange, ServiceError> {
         let tail = match self.frontend.metadata.stream(lease.stream)? {
             Some(stream) => self.tail_if_near(&stream, row.job_end()).await,
             None => None,
         };
-        Ok(failure(lease, error, tail))
+        Ok(QueueChange::Fail {
+            lease,
+            error: stored_error(error),
+            tail,
+            delay_ms: retry_secs.map(|secs| u64::from(secs) * 1000),
+        })
     }
 
     /// Ends the lease of a job that has not reached its worker, without counting an attempt.
@@ -279,14 +339,12 @@ fn lease_ms(secs: Option<u32>) -> Result<u64, ServiceError> {
     Ok(secs * 1000)
 }
 
-fn failure(lease: Lease, error: &str, tail: Option<SeqNum>) -> QueueChange {
-    let error = error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned();
-    QueueChange::Fail { lease, error, tail }
+fn stored_error(error: &str) -> String {
+    error[..error.floor_char_boundary(QUEUE_ERROR_LEN_MAX)].to_owned()
 }
 
 fn lease_lost() -> ServiceError {
-    let why =
-        "the lease has ended: it was already used, it has expired, or its stream was deleted; claim again";
+    let why = "the lease has ended: it was already used, it has expired, a seek has ended it, or its stream was deleted; claim again";
     ServiceError::new(ErrorCode::LeaseLost, why)
 }
 

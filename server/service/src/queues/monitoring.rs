@@ -1,6 +1,7 @@
 //! The metrics of queues, and the warning about records that they have skipped.
 
 use std::future::pending;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use millrace_api::id::StreamId;
@@ -8,6 +9,7 @@ use millrace_api::json::QueueCounts;
 use millrace_metadata::command::QueueChange;
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::View;
+use millrace_metadata::record::queue::QueueTotals;
 use millrace_raft::group::Meta;
 use millrace_server_base::metrics::Registry;
 use tokio::time::sleep;
@@ -16,6 +18,10 @@ use crate::operations::Frontend;
 
 /// The least time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two measurements of the oldest wait, and between the pages of queues that one reads.
+const WAIT_INTERVAL: Duration = Duration::from_secs(5);
+const PAGE_PAUSE: Duration = Duration::from_millis(100);
+const PAGE_QUEUES: usize = 256;
 
 pub fn register(frontend: &Frontend, registry: &mut Registry) {
     let help = "Changes to queues that this node has proposed, by kind";
@@ -28,6 +34,12 @@ pub fn register(frontend: &Frontend, registry: &mut Registry) {
             kinds
                 .map(|(kind, count)| (vec![("kind", kind.to_owned())], count.get()))
                 .collect()
+        });
+    let help = "How long the oldest work in any queue has waited for a worker";
+    registry
+        .computed(frontend.queue_inbox.clone())
+        .gauge("queue_oldest_wait_seconds", help, |inbox| {
+            inbox.oldest_wait_ms.load(Relaxed) / 1000
         });
     let mut totals = registry.computed(frontend.meta.clone());
     totals.gauge_if_known("queues", "Queues in the cluster", |meta| {
@@ -60,6 +72,49 @@ pub fn register(frontend: &Frontend, registry: &mut Registry) {
                 .map(|(status, count)| (vec![("state", status.as_str().to_owned())], count))
                 .collect()
         });
+}
+
+/// Keeps the metric of the oldest wait current, and sleeps while no work can be waiting. Never returns.
+pub(super) async fn measure_oldest_wait(frontend: &Frontend) {
+    let mut changed = frontend.meta.queues_changed();
+    loop {
+        changed.mark_unchanged();
+        let measured = oldest_wait_ms(frontend).await;
+        match &measured {
+            Ok(ms) => frontend
+                .queue_inbox
+                .oldest_wait_ms
+                .store(ms.unwrap_or(0), Relaxed),
+            Err(error) => tracing::error!(%error, "failed to read how long the work of queues has waited"),
+        }
+        sleep(WAIT_INTERVAL).await;
+        if matches!(measured, Ok(None)) && changed.changed().await.is_err() {
+            return pending().await;
+        }
+    }
+}
+
+/// `None` if no queue has a stream that is ready or could become so by itself.
+async fn oldest_wait_ms(frontend: &Frontend) -> Result<Option<u64>, StoreError> {
+    let QueueTotals { counts, alarms, .. } = frontend.meta.state().queue_totals()?;
+    if counts.ready + counts.leased + counts.delayed + alarms == 0 {
+        return Ok(None);
+    }
+    let (mut oldest_ms, mut after) = (0, None);
+    loop {
+        let now_ms = frontend.clock.time_for_expiry();
+        after = frontend.meta.state().at_once(|view| {
+            let page = view.queue_states(after, PAGE_QUEUES)?;
+            for (queue, state) in &page {
+                oldest_ms = oldest_ms.max(view.oldest_wait_ms(*queue, state, now_ms)?);
+            }
+            Ok::<_, StoreError>(page.get(PAGE_QUEUES - 1).map(|(queue, _)| *queue))
+        })?;
+        if after.is_none() {
+            return Ok(Some(oldest_ms));
+        }
+        sleep(PAGE_PAUSE).await;
+    }
 }
 
 /// Logs when the cluster's count of skipped records grows. Never returns.

@@ -71,6 +71,8 @@ impl Reader<'_> {
             self.stream.job_tag(first).tag
         };
         let claimed = Claimed {
+            now: (row.since_ms > 0).then_some(row.since_ms),
+            alarm_at: row.alarm_ms,
             stream: self.name.clone(),
             tag: tag_text(tag),
             next,

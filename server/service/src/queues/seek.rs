@@ -26,7 +26,7 @@ use crate::watches::{OWNERS_TIMEOUT, Watches};
 impl Queue<'_> {
     /// Each stream is changed or refused on its own. The names are those that the caller sees.
     pub async fn seek(&self, request: SeekRequest) -> Result<SeekResponse, ServiceError> {
-        let (targets, expected) = (request.streams, request.expected.as_ref());
+        let (mut targets, expected, force) = (request.streams, request.expected.as_ref(), request.force);
         if expected.is_some() && targets.len() != 1 {
             let why = format!(
                 "a seek with `expected` takes exactly one stream (got {})",
@@ -41,6 +41,15 @@ impl Queue<'_> {
             );
             return Err(ServiceError::invalid(why));
         }
+        if force {
+            self.frontend
+                .metadata
+                .require_feature("a seek with force", Feature::Alarms)
+                .await?;
+        }
+        for target in &mut targets {
+            target.alarm_at = self.alarm_ms(target.alarm_at).await?;
+        }
         let names = targets.iter().map(|target| self.whole_name(target));
         let names = names.collect::<Result<Vec<_>, _>>()?;
         self.limited(&self.record.name)
@@ -53,7 +62,7 @@ impl Queue<'_> {
         let checked = try_join_all(checks).await?;
         let changes = targets.iter().zip(checked).map(|(target, checked)| async move {
             let refusal = match checked {
-                Ok(stream) => self.seek_one(&stream, target.next, expected).await?,
+                Ok(stream) => self.seek_one(&stream, target, expected, force).await?,
                 Err(refusal) => Some(refusal),
             };
             Ok::<_, ServiceError>(refusal.map(|reason| RefusedSeek {
@@ -62,8 +71,10 @@ impl Queue<'_> {
             }))
         });
         let changes = try_join_all(changes);
-        let subject =
-            Subject::stream(self.basin, &self.record.name).with(Detail::Seek { seek: targets.len() });
+        let subject = Subject::stream(self.basin, &self.record.name).with(Detail::Seek {
+            seek: targets.len(),
+            force,
+        });
         let entry = self
             .frontend
             .audit
@@ -84,6 +95,13 @@ impl Queue<'_> {
             let why = format!(
                 "stream {name:?} does not have the queue's prefix {:?}",
                 self.prefix()
+            );
+            return Err(ServiceError::invalid(why));
+        }
+        if let Some(queue) = self.record.watch.as_ref().filter(|it| !it.covers(&name)) {
+            let why = format!(
+                "stream {name:?} does not have the queue's suffix {:?}",
+                queue.suffix
             );
             return Err(ServiceError::invalid(why));
         }
@@ -134,13 +152,16 @@ impl Queue<'_> {
     async fn seek_one(
         &self,
         record: &StreamRecord,
-        next: Option<SeqNum>,
+        target: &SeekTarget,
         expected: Option<&ExpectedPosition>,
+        force: bool,
     ) -> Result<Option<SeekRefusal>, ServiceError> {
         let stream = record.id;
         let seek = QueueChange::Seek {
             stream,
-            next,
+            next: target.next,
+            alarm_ms: target.alarm_at,
+            force,
             // The ID stands for the tag. Without the feature, only `check` compares the position.
             expected: if self.has(Feature::ConditionalSeeks) {
                 expected.map(|it| it.next)

@@ -28,7 +28,7 @@ pub use self::publisher::Publisher;
 pub use self::stats::WatchStats;
 use crate::audit::{Detail, Subject};
 use crate::context::RequestContext;
-use crate::metadata::{needs_feature, read_error};
+use crate::metadata::read_error;
 use crate::operations::types::{CreateStream, ListRequest, Provisioned, StreamInfo};
 use crate::operations::{
     Frontend, Lookup, ask_view, page_limit, provisioned_stream, request_key, stream_not_found,
@@ -53,7 +53,7 @@ impl<'a> Watches<'a> {
 
     /// Whether the cluster's version has this kind of stream.
     pub async fn supports(self, watch: &Watch) -> Result<bool, ServiceError> {
-        Ok(!watch.is_queue() || self.frontend.metadata.has_feature(Feature::Queues).await?)
+        Ok(!watch.is_queue() || self.frontend.metadata.has_feature(queue_feature(watch).1).await?)
     }
 
     /// Like [`Frontend::create_stream`]. The watch gets a random epoch.
@@ -108,8 +108,9 @@ impl<'a> Watches<'a> {
         config
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
-        if !self.supports(&watch).await? {
-            return Err(ServiceError::invalid(needs_feature("a queue", Feature::Queues)));
+        if watch.is_queue() {
+            let (what, feature) = queue_feature(&watch);
+            self.frontend.metadata.require_feature(what, feature).await?;
         }
         self.frontend.require_room_for(basin, &name)?;
         let most = self.frontend.stream_limit(basin).await?;
@@ -277,17 +278,21 @@ impl<'a> Watches<'a> {
     }
 }
 
+/// The newest thing that a queue needs of the cluster's version.
+fn queue_feature(queue: &Watch) -> (&'static str, Feature) {
+    match queue.suffix.as_str() {
+        "" => ("a queue", Feature::Queues),
+        _ => ("a queue's suffix", Feature::Alarms),
+    }
+}
+
 /// For the audit log.
 pub(crate) fn detail(watch: &Watch) -> Detail {
-    let spec = watch.spec.clone();
-    match watch.max_attempts {
-        Some(max_attempts) => Detail::Queue {
-            queue: json::QueueSpec {
-                prefix: spec.prefix,
-                max_attempts,
-            },
+    match watch.queue_spec() {
+        Some(queue) => Detail::Queue { queue },
+        None => Detail::Watch {
+            watch: watch.spec.clone(),
         },
-        None => Detail::Watch { watch: spec },
     }
 }
 

@@ -5,35 +5,49 @@ mod program;
 pub mod seek;
 pub mod work;
 
+use std::time::Duration;
+
+use futures::future::join_all;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{QueueCounts, QueueSpec, QueueStatus, QueuedStream};
+use millrace_api::json::{ListQueuedResponse, QueueCounts, QueueSpec, QueueStatus, QueuedStream};
+use millrace_api::name::StreamName;
 use millrace_api::printable;
-use millrace_http_client::Error;
+use millrace_http_client::{Error, StreamApi};
 use millrace_server::admin::table::table;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::connection::Stream;
+use super::describe::{duration, time};
 use super::failure::Result;
-use super::{print, print_fields, print_json};
+use super::{note, print, print_fields, print_json};
 
 /// Streams that `show` lists.
 const SHOWN_MAX: usize = 20;
+const STATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn show(queue: &Stream, spec: &QueueSpec, json: bool) -> Result<()> {
-    let (counts, skipped, streams) = match with_work(queue).await {
-        Err(error) if error.has_code(ErrorCode::PermissionDenied) => (None, None, Vec::new()),
-        found => found.map(|(counts, skipped, streams)| (Some(counts), Some(skipped), streams))?,
+    let page = match with_work(queue).await {
+        Err(error) if error.has_code(ErrorCode::PermissionDenied) => None,
+        page => Some(page?),
     };
+    let (counts, skipped) = page.as_ref().map(|it| (it.counts, it.skipped)).unzip();
+    let oldest_wait_secs = page.as_ref().map(|it| it.oldest_wait_secs);
+    let streams = page.map(|it| it.streams).unwrap_or_default();
     if json {
         return print_json(
             &json!({"name": queue.path.stream, "queue": spec, "counts": counts, "skipped": skipped,
-                "streams": streams}),
+                "oldest_wait_secs": oldest_wait_secs, "streams": streams}),
         );
     }
     let by_status = || counts.into_iter().flat_map(QueueCounts::by_status);
     let fields = [
         ("queue", Some(queue.path.to_string())),
         ("prefix", Some(format!("{:?}", spec.prefix))),
+        (
+            "suffix",
+            (!spec.suffix.is_empty()).then(|| format!("{:?}", spec.suffix)),
+        ),
         ("max attempts", Some(spec.max_attempts.to_string())),
         (
             "streams",
@@ -49,20 +63,18 @@ pub async fn show(queue: &Stream, spec: &QueueSpec, json: bool) -> Result<()> {
         fields
             .into_iter()
             .chain(by_status().map(|(status, count)| (status.as_str(), Some(count.to_string()))))
-            .chain([("skipped", skipped)]),
+            .chain([
+                (
+                    "oldest wait",
+                    oldest_wait_secs.filter(|secs| *secs > 0).map(duration),
+                ),
+                ("skipped", skipped),
+            ]),
     )?;
     if streams.is_empty() {
         return Ok(());
     }
-    let rows: Vec<_> = streams.iter().map(row).collect();
-    print(
-        "\n".to_owned()
-            + &table(
-                &["STREAM", "STATE", "NEXT", "LAG", "ATTEMPTS", "ERROR"],
-                &rows,
-                &[2, 3, 4],
-            ),
-    )?;
+    print_table("STREAM", streams.iter().map(|it| (&it.stream, it)))?;
     match by_status()
         .map(|(_, count)| count)
         .sum::<u64>()
@@ -73,31 +85,88 @@ pub async fn show(queue: &Stream, spec: &QueueSpec, json: bool) -> Result<()> {
     }
 }
 
-/// The counts, the skipped records, and the first streams that are not idle. Those that need attention come first.
-async fn with_work(queue: &Stream) -> Result<(QueueCounts, u64, Vec<QueuedStream>), Error> {
+/// The queue's figures, and its first streams that are not idle. Those that need attention come first.
+async fn with_work(queue: &Stream) -> Result<ListQueuedResponse, Error> {
     use QueueStatus::{Delayed, Leased, Parked, Ready};
-    let (mut counts, mut skipped, mut streams) = (QueueCounts::default(), 0, Vec::new());
+    let mut found = ListQueuedResponse::default();
     for status in [Parked, Delayed, Leased, Ready] {
         let mut after = Some(String::new());
-        while let Some(start) = after.filter(|_| streams.len() < SHOWN_MAX) {
-            let limit = SHOWN_MAX - streams.len();
-            let page = queue
+        while let Some(start) = after.filter(|_| found.streams.len() < SHOWN_MAX) {
+            let limit = SHOWN_MAX - found.streams.len();
+            let mut page = queue
                 .query(async || queue.api.queued(Some(status), "", &start, limit).await)
                 .await?;
-            streams.extend(page.streams);
-            (counts, skipped, after) = (page.counts, page.skipped, page.next_start_after);
+            page.streams.splice(..0, found.streams);
+            after = page.next_start_after.take();
+            found = page;
         }
     }
-    Ok((counts, skipped, streams))
+    Ok(found)
 }
 
-fn row(it: &QueuedStream) -> Vec<String> {
-    vec![
-        it.stream.to_string(),
-        it.state.as_str().to_owned(),
-        it.next.to_string(),
-        it.tail.saturating_sub(it.next).to_string(),
-        it.attempts.to_string(),
-        printable::line(it.error.as_deref().unwrap_or("-")),
+/// The stream's state in each of these queues that the token may read. A queue that refuses for another reason, as for a
+/// rate limit, only gets a warning, because the rest of `show` is of use without it.
+pub async fn states_in(queues: &[StreamName], stream: &Stream) -> Vec<(StreamName, Option<QueuedStream>)> {
+    let states = queues.iter().map(async |name| {
+        let queue = StreamApi::new(&stream.endpoint, &stream.path.basin, name);
+        let why = match timeout(STATE_TIMEOUT, find(&queue, &stream.path.stream)).await {
+            Ok(Ok(found)) => return found.map(|it| (name.clone(), Some(it))),
+            Ok(Err(error)) if error.has_code(ErrorCode::PermissionDenied) || error.is_not_found() => {
+                return None;
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "timed out".to_owned(),
+        };
+        note(&format!(
+            "millrace: warning: the stream's state in the queue {name:?} is unknown: {why}"
+        ));
+        Some((name.clone(), None))
+    });
+    join_all(states).await.into_iter().flatten().collect()
+}
+
+/// `None` if the queue has no such stream.
+async fn find(queue: &StreamApi, name: &StreamName) -> Result<Option<QueuedStream>, Error> {
+    let page = queue.queued(None, name, "", 1).await?;
+    Ok(page.streams.into_iter().find(|it| it.stream == *name))
+}
+
+/// Leaves out the columns of workers and times that no row has.
+pub fn print_table<'a>(
+    title: &str,
+    states: impl Iterator<Item = (&'a StreamName, &'a QueuedStream)>,
+) -> Result<()> {
+    let headers = [
+        title, "STATE", "NEXT", "LAG", "ATTEMPTS", "WORKER", "SINCE", "UNTIL", "ALARM", "ERROR",
+    ];
+    let cells: Vec<_> = states.map(|(name, it)| row(name, it)).collect();
+    let columns: Vec<_> = (0..headers.len())
+        .filter(|at| cells.iter().any(|row| row[*at].is_some()))
+        .collect();
+    let text = |row: &[Option<String>; 10]| {
+        columns
+            .iter()
+            .map(|at| printable::line(row[*at].as_deref().unwrap_or("-")))
+            .collect()
+    };
+    let (headers, rows): (Vec<_>, Vec<_>) = (
+        columns.iter().map(|at| headers[*at]).collect(),
+        cells.iter().map(text).collect(),
+    );
+    print("\n".to_owned() + &table(&headers, &rows, &[2, 3, 4]))
+}
+
+fn row(name: &StreamName, it: &QueuedStream) -> [Option<String>; 10] {
+    [
+        Some(name.to_string()),
+        Some(it.state.as_str().to_owned()),
+        Some(it.next.to_string()),
+        Some(it.tail.saturating_sub(it.next).to_string()),
+        Some(it.attempts.to_string()),
+        it.worker.clone(),
+        it.since.map(time),
+        it.until.map(time),
+        it.alarm_at.map(time),
+        Some(it.error.clone().unwrap_or_else(|| "-".to_owned())),
     ]
 }

@@ -11,11 +11,12 @@ use millrace_api::position::SeqNum;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::find;
 use crate::data::args::StreamPath;
 use crate::data::connection::{Connection, Stream};
 use crate::data::failure::{Exit, Result};
 use crate::data::retry::at_most_once;
-use crate::data::{confirm, note};
+use crate::data::{confirm, count_of_streams, note};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Refused streams that are named.
@@ -24,7 +25,7 @@ const REFUSED_MAX: usize = 100;
 /// Retry streams of a queue, or move their positions
 ///
 /// Without a new position, the streams are retried from where they are. A stream that a worker has at
-/// the moment is refused, and the exit status is then 4.
+/// the moment is refused unless you pass --force, and the exit status is then 4. Alarms stay.
 #[derive(Args)]
 #[command(override_usage = "millrace seek [OPTIONS] <BASIN/QUEUE> <STREAM...|--parked|--from-start>")]
 #[command(group(ArgGroup::new("selection").required(true).multiple(true)), group(ArgGroup::new("position")))]
@@ -58,6 +59,12 @@ pub struct SeekArgs {
     #[arg(long, group = "position")]
     to_end: bool,
 
+    /// End the leases of streams that workers have
+    ///
+    /// Such a worker cannot acknowledge its job, but may go on with it until it next extends its lease.
+    #[arg(long)]
+    force: bool,
+
     /// Print JSON output
     #[arg(long)]
     json: bool,
@@ -81,21 +88,21 @@ pub async fn run(args: SeekArgs) -> Result<()> {
     if args.to_end {
         for name in &args.streams {
             // A worker may have passed the listed tail by then, and would handle records again.
-            let listed = find(&queue, name).await?;
+            let listed = queue.query(async || find(&queue.api, name).await).await?;
             let target = args.target(name.clone(), listed.as_ref().map(|it| it.tail));
             let expected = listed.map(|QueuedStream { tag, next, .. }| ExpectedPosition { tag, next });
-            tally.seek(&queue, &[target], expected.as_ref()).await?;
+            tally.seek(&args, &queue, &[target], expected.as_ref()).await?;
         }
     } else {
         for names in args.streams.chunks(SEEK_STREAMS_MAX) {
             let targets: Vec<_> = names.iter().map(|name| args.target(name.clone(), None)).collect();
-            tally.seek(&queue, &targets, None).await?;
+            tally.seek(&args, &queue, &targets, None).await?;
         }
     }
     for RefusedSeek { stream, reason } in &tally.named {
         let why = match reason {
             SeekRefusal::NotFound => "it does not exist",
-            SeekRefusal::Leased => "a worker has it; try again",
+            SeekRefusal::Leased => "a worker has it; try again, or end its lease with --force",
             SeekRefusal::BeyondTail => "the position is beyond its end",
         };
         note(&format!("millrace: stream {stream:?} is unchanged: {why}"));
@@ -124,7 +131,11 @@ impl SeekArgs {
             .to
             .or(self.from_start.then_some(0))
             .or(tail.filter(|_| self.to_end));
-        SeekTarget { stream, next }
+        SeekTarget {
+            stream,
+            next,
+            alarm_at: None,
+        }
     }
 }
 
@@ -140,7 +151,7 @@ async fn seek_listed(args: &SeekArgs, queue: &Stream, tally: &mut Tally) -> Resu
             .into_iter()
             .map(|it| args.target(it.stream, Some(it.tail)))
             .collect();
-        tally.seek(queue, &targets, None).await?;
+        tally.seek(args, queue, &targets, None).await?;
         if noted.elapsed() >= PROGRESS_INTERVAL {
             noted = Instant::now();
             note(&format!("changed {} so far", count_of_streams(tally.changed)));
@@ -150,17 +161,10 @@ async fn seek_listed(args: &SeekArgs, queue: &Stream, tally: &mut Tally) -> Resu
     Ok(())
 }
 
-/// `None` if the queue has no such stream, which the seek then reports.
-async fn find(queue: &Stream, name: &StreamName) -> Result<Option<QueuedStream>> {
-    let page = queue
-        .query(async || queue.api.queued(None, name, "", 1).await)
-        .await?;
-    Ok(page.streams.into_iter().find(|it| it.stream == *name))
-}
-
 impl Tally {
     async fn seek(
         &mut self,
+        args: &SeekArgs,
         queue: &Stream,
         targets: &[SeekTarget],
         expected: Option<&ExpectedPosition>,
@@ -168,7 +172,7 @@ impl Tally {
         let Some(first) = targets.first() else {
             return Ok(());
         };
-        let refused = match at_most_once(async || queue.api.seek(targets, expected).await).await {
+        let refused = match at_most_once(async || queue.api.seek(targets, expected, args.force).await).await {
             // A worker has had it since it was listed.
             Err(error) if error.has_code(ErrorCode::PositionChanged) => vec![RefusedSeek {
                 stream: first.stream.clone(),
@@ -182,8 +186,4 @@ impl Tally {
         self.named.truncate(REFUSED_MAX);
         Ok(())
     }
-}
-
-fn count_of_streams(count: usize) -> String {
-    format!("{count} stream{}", if count == 1 { "" } else { "s" })
 }

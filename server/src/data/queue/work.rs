@@ -15,9 +15,9 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::{
     self, AckRequest, ClaimRequest, Claimed, ExtendRequest, FailRequest, Lease, ReadBatch,
 };
-use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX};
+use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX, WORKER_LABEL_LEN_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
-use millrace_client::worker::{self, HeldLease, LeaseRequest, STREAM_ERRORS};
+use millrace_client::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERRORS};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
 use rustix::io::Errno;
@@ -93,6 +93,10 @@ pub struct WorkArgs {
           value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
 
+    /// The name under which `millrace show` lists this worker [default: its token's ID, or its address]
+    #[arg(long, value_name = "LABEL", value_parser = label)]
+    worker: Option<String>,
+
     /// Store the last line of a failed program's standard error on the server, for `millrace show`
     ///
     /// The line may quote a record. It is stored unencrypted, and erasure does not remove it.
@@ -107,6 +111,14 @@ fn lease_secs(text: &str) -> anyhow::Result<u32> {
     let secs = seconds(text)?;
     anyhow::ensure!((1..=LEASE_MAX.as_secs()).contains(&secs), "expected 1s to 1h");
     Ok(secs as u32)
+}
+
+fn label(text: &str) -> anyhow::Result<String> {
+    anyhow::ensure!(
+        text.len() <= WORKER_LABEL_LEN_MAX,
+        "expected at most {WORKER_LABEL_LEN_MAX} bytes"
+    );
+    Ok(text.to_owned())
 }
 
 type Job = (Claimed, ReadBatch);
@@ -257,6 +269,7 @@ impl Worker {
         let request = ClaimRequest {
             lease_secs: Some(self.args.lease),
             count: Some(self.args.count),
+            worker: self.args.worker.clone(),
             ..request
         };
         let sent = Instant::now();
@@ -316,7 +329,7 @@ impl Worker {
         };
         match lease.keep_during(run).await {
             Ok(Ok(())) if self.backlog.has_small_jobs() && log::has_room() => {
-                let (reported, next) = lease.ack_and_claim(job.next).await;
+                let (reported, next) = lease.ack_and_claim(ack_of(job)).await;
                 warn_if_unconfirmed(job, reported);
                 return Ok(next);
             }
@@ -341,10 +354,20 @@ impl Worker {
             if self.args.store_errors { full } else { reason }
         });
         let request = match &error {
-            Some(error) => LeaseRequest::Fail { error },
-            None => LeaseRequest::Ack { next: job.next },
+            Some(error) => LeaseRequest::Fail {
+                error,
+                retry_secs: None,
+            },
+            None => LeaseRequest::Ack(ack_of(job)),
         };
         warn_if_unconfirmed(job, lease.report(request).await);
+    }
+}
+
+fn ack_of(job: &Claimed) -> Ack {
+    Ack {
+        next: job.next,
+        alarm_at: None,
     }
 }
 
@@ -384,10 +407,14 @@ impl worker::Worker for Worker {
         self.claim_and_warn(ClaimRequest::default()).await
     }
 
-    async fn ack_and_claim(&self, &lease: &Lease, next: u64) -> Result<Option<Job>, Error> {
+    async fn ack_and_claim(&self, &lease: &Lease, Ack { next, alarm_at }: Ack) -> Result<Option<Job>, Error> {
         let turn = self.claims.try_acquire();
         let request = ClaimRequest {
-            ack: Some(AckRequest { lease, next }),
+            ack: Some(AckRequest {
+                lease,
+                next,
+                alarm_at,
+            }),
             max_bytes: turn.is_err().then(|| self.backlog.job_bytes_max()),
             ..ClaimRequest::default()
         };
@@ -401,10 +428,15 @@ impl worker::Worker for Worker {
         );
         let request = match request {
             LeaseRequest::Extend => post("/extend").json(&ExtendRequest { lease, lease_secs }),
-            LeaseRequest::Ack { next } => post("/ack").json(&AckRequest { lease, next }),
-            LeaseRequest::Fail { error } => post("/fail").json(&FailRequest {
+            LeaseRequest::Ack(Ack { next, alarm_at }) => post("/ack").json(&AckRequest {
+                lease,
+                next,
+                alarm_at,
+            }),
+            LeaseRequest::Fail { error, retry_secs } => post("/fail").json(&FailRequest {
                 lease,
                 error: Some(error.into()),
+                retry_secs,
             }),
         };
         // A proxy may pick a healthy node next, or the server may only be slow.
@@ -507,7 +539,10 @@ mod tests {
             nonce: 1,
         };
         HeldLease::new(&worker, &lease)
-            .report(LeaseRequest::Ack { next: 1 })
+            .report(LeaseRequest::Ack(Ack {
+                next: 1,
+                alarm_at: None,
+            }))
             .await
             .unwrap();
         assert!(HAS_HUNG.load(SeqCst));

@@ -276,3 +276,40 @@ async fn an_outage_cancels_a_handler_when_its_lease_ends_but_a_result_is_retried
     ended.unwrap();
     assert_eq!(stopped_at.elapsed().as_secs(), LEASE.as_secs());
 }
+
+#[tokio::test]
+async fn a_handler_waits_for_a_deadline_and_chooses_its_delay() {
+    let node = TestNode::start(|_| {});
+    let (_, queue) = queue_of(&node, &["x-later", "x-seconds", "x-wait"]).await;
+    queue.set_max_attempts(2).await.unwrap();
+    let (queue, deadline, stop) = (
+        queue.with_worker_label("pod"),
+        Cell::new(None),
+        CancellationToken::new(),
+    );
+    let working = queue.work_until(stop.cancelled(), WorkOptions::default(), async |job| {
+        job.retry_after(Duration::from_secs(600));
+        match &*job.stream {
+            "x-later" => return Err("busy"),
+            "x-seconds" => job.set_alarm(60),
+            _ => {
+                deadline.set(deadline.get().or(job.now.map(|now| now + 1500)));
+                if job.reached(deadline.get().unwrap()) {
+                    assert!(job.records.is_empty());
+                    stop.cancel();
+                }
+            }
+        }
+        Ok(())
+    });
+    soon(working).await.unwrap();
+    let [later, seconds, waited] = &queue.list(None, "").await.unwrap().streams[..] else {
+        panic!("three streams")
+    };
+    assert_eq!(
+        (later.until, later.worker.as_deref()),
+        (later.since.map(|it| it + 600_000), Some("pod"))
+    );
+    assert_eq!(seconds.error.as_deref(), Some("the handler set an invalid alarm"));
+    assert_eq!((waited.state, waited.alarm_at), (StreamState::Idle, None));
+}

@@ -34,6 +34,7 @@ async fn each_field_of_a_config_means_what_it_says() {
                 basin,
                 stream,
                 change,
+                max_attempts: None,
             })
             .await;
         reply.map(|reply| reply.into_inner().config.unwrap())

@@ -299,3 +299,22 @@ async fn a_decoded_slash_is_explained_and_the_root_leads_a_browser_to_the_consol
         .send();
     assert_eq!(page.await.unwrap().url().path(), "/console/");
 }
+
+#[tokio::test]
+async fn the_durable_url_of_a_link_works_with_only_an_offset() {
+    let node = node(|_| {});
+    let api = operator_of(&node).await;
+    let stream = format!("/streams/{}", segment("a/../b ?#%"));
+    api.put(&stream, json!({})).await;
+    api.append(&format!("{stream}/records"), &["text"]).await;
+    let made = api
+        .post(&format!("{stream}/read-links"), Value::Null)
+        .await
+        .json();
+    let url = made["durable_url"].as_str().unwrap();
+    assert!(url.ends_with(made["durable_path"].as_str().unwrap()));
+    assert_eq!(
+        &get(&format!("{url}&offset=-1")).await.expect(200).body[..],
+        b"text"
+    );
+}

@@ -25,6 +25,7 @@ mod links;
 mod locations;
 mod memory;
 mod overview;
+mod queue_alarms;
 mod queues;
 mod quotas;
 mod read;

@@ -20,13 +20,13 @@ use crate::http::watches::{durable, scoped};
 use crate::http::{audit, limits};
 use crate::in_process::segments::hasty;
 
-async fn create(api: &Api, name: &str, queue: Value) -> Reply {
+pub(super) async fn create(api: &Api, name: &str, queue: Value) -> Reply {
     api.post("/streams", json!({"stream": name, "queue": queue}))
         .await
 }
 
 /// The queue `q` of the prefix `s`, on a node that never flushes by itself.
-async fn queued() -> (TestNode, Api) {
+pub(super) async fn queued() -> (TestNode, Api) {
     let node = TestNode::start(|settings| settings.flush_interval = Some(Duration::from_secs(3600)));
     let api = Api::on(&node).await;
     create(&api, "q", json!({"prefix": "s", "max_attempts": 2}))
@@ -35,7 +35,7 @@ async fn queued() -> (TestNode, Api) {
     (node, api)
 }
 
-async fn append(api: &Api, stream: &str, bodies: &[&str]) {
+pub(super) async fn append(api: &Api, stream: &str, bodies: &[&str]) {
     api.put(&format!("/streams/{stream}"), json!({})).await;
     api.append(&format!("/streams/{stream}/records"), bodies).await;
 }
@@ -47,7 +47,7 @@ async fn command(api: &Api, stream: &str, name: &str, body: &str) {
         .expect(200);
 }
 
-async fn claim(api: &Api, options: Value) -> Value {
+pub(super) async fn claim(api: &Api, options: Value) -> Value {
     api.post("/streams/q/claim", options).await.expect(200).json()
 }
 
@@ -55,7 +55,7 @@ async fn assert_no_work(api: &Api) {
     api.post("/streams/q/claim", json!({"wait": 1})).await.expect(204);
 }
 
-async fn ack(api: &Api, job: &Value) -> Reply {
+pub(super) async fn ack(api: &Api, job: &Value) -> Reply {
     api.post(
         "/streams/q/ack",
         json!({"lease": job["lease"], "next": job["next"]}),
@@ -68,14 +68,14 @@ fn bodies(job: &Value) -> Vec<&str> {
     records.map(|it| it["body"].as_str().unwrap()).collect()
 }
 
-async fn metric(node: &TestNode, api: &Api, name: &str) -> u64 {
+pub(super) async fn metric(node: &TestNode, api: &Api, name: &str) -> u64 {
     let metrics = Reply::of(api.client.get(node.metrics_url())).await.body;
     let metrics = String::from_utf8_lossy(&metrics);
     let value = metrics.lines().find_map(|it| it.strip_prefix(name));
     value.unwrap().trim().parse().unwrap()
 }
 
-async fn listed(api: &Api, query: &str) -> Value {
+pub(super) async fn listed(api: &Api, query: &str) -> Value {
     api.get(&format!("/streams/q/watched?{query}"))
         .await
         .expect(200)

@@ -46,13 +46,18 @@ pub async fn claim(node: &Running) -> Claimed {
         rendering: Rendering::Json,
         requires_text: false,
         ack: None,
+        worker: None,
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.unwrap().expect("a job").claimed
 }
 
 pub async fn ack(node: &Running, Claimed { lease, next, .. }: Claimed) {
-    let request = AckRequest { lease, next };
+    let request = AckRequest {
+        lease,
+        next,
+        alarm_at: None,
+    };
     access(node)
         .await
         .ack(&node.basin, &stream("q"), request)
@@ -124,6 +129,7 @@ async fn try_claim(node: &Running, wait: u64, lease_secs: u32) -> Option<Claimed
         rendering: Rendering::Json,
         requires_text: false,
         ack: None,
+        worker: None,
     };
     let job = access(node).await.claim(&node.basin, &stream("q"), options).await;
     job.ok().flatten().map(|it| it.claimed)
@@ -225,7 +231,15 @@ async fn a_change_of_queues_that_times_out_counts_as_a_failure_of_their_task() {
     faults.add(Rule::new(Fault::Delay { least, most }).op(Op::Create));
     let (access, queue) = (access(&node).await, stream("q"));
     access
-        .ack(&node.basin, &queue, AckRequest { lease, next })
+        .ack(
+            &node.basin,
+            &queue,
+            AckRequest {
+                lease,
+                next,
+                alarm_at: None,
+            },
+        )
         .await
         .unwrap_err();
     eventually("it is counted", async || failures().await > Some(0)).await;
@@ -313,8 +327,10 @@ async fn a_stop_waits_until_it_has_given_back_an_undelivered_lease() {
                     streams: vec![SeekTarget {
                         stream: stream("s"),
                         next: None,
+                        alarm_at: None,
                     }],
                     expected: None,
+                    force: false,
                 },
             )
             .await
@@ -362,11 +378,13 @@ async fn a_worker_that_never_pauses_is_paced_by_the_cost_of_its_entries() {
             rendering: Rendering::Json,
             requires_text: false,
             ack,
+            worker: None,
         };
         let job = access.claim(&node.basin, &queue, options).await.unwrap();
         job.map(|it| AckRequest {
             lease: it.claimed.lease,
             next: it.claimed.next,
+            alarm_at: None,
         })
     };
     let mut ack = claim(None).await;

@@ -143,6 +143,9 @@ impl<'a> World<'a> {
             .flatten()
             .filter_map(|it| it.pointer_mut("/streams/0"));
         entries.for_each(|entry| entry["tail"] = Value::Null);
+        let waits = state.iter_mut().flatten();
+        let waits = waits.filter_map(|it| it.get_mut("oldest_wait_secs"));
+        waits.for_each(|wait| *wait = Value::Null);
         state
     }
 }

@@ -274,7 +274,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             show_stream(reply.config)
         }
         Call::ReconfigureStream(change) => {
-            let request = ReconfigureStreamRequest { basin, stream, change: Some(stream_change(&change)) };
+            let request = ReconfigureStreamRequest { basin, stream, change: Some(stream_change(&change)), max_attempts: None };
             let reply: ReconfigureStreamResponse =
                 unary(api, "BasinService/ReconfigureStream", request).await?;
             show_stream(reply.config)
@@ -306,7 +306,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             json!(format!("{reply:?}"))
         }
         Call::CreateQueue(prefix) => {
-            let queue = Some(Queue { prefix, max_attempts: None });
+            let queue = Some(Queue { prefix, max_attempts: None, suffix: String::new() });
             let request = CreateStreamRequest { basin, stream, config: None, request_token, watch: None, queue };
             let reply: CreateStreamResponse = unary(api, "BasinService/CreateStream", request).await?;
             stream_item(reply.stream.unwrap())
@@ -317,7 +317,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             json!({"lease": reply.lease})
         }
         Call::Ack => {
-            let request = AckRequest { basin, queue: stream, lease: api.options.lease.clone(), next: 1 };
+            let request = AckRequest { basin, queue: stream, lease: api.options.lease.clone(), next: 1, alarm_at: None };
             json!(unary::<()>(api, "QueueService/Ack", request).await?)
         }
         Call::Extend => {
@@ -325,12 +325,12 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             json!(unary::<()>(api, "QueueService/Extend", request).await?)
         }
         Call::Fail => {
-            let request = FailRequest { basin, queue: stream, lease: api.options.lease.clone(), error: "no".into() };
+            let request = FailRequest { basin, queue: stream, lease: api.options.lease.clone(), error: "no".into(), retry_secs: None };
             json!(unary::<()>(api, "QueueService/Fail", request).await?)
         }
         Call::Seek => {
-            let streams = vec![SeekTarget { stream: format!("{stream}-source"), next: Some(1) }];
-            let reply: SeekResponse = unary(api, "QueueService/Seek", SeekRequest { basin, queue: stream, streams, expected: None }).await?;
+            let streams = vec![SeekTarget { stream: format!("{stream}-source"), next: Some(1), alarm_at: None }];
+            let reply: SeekResponse = unary(api, "QueueService/Seek", SeekRequest { basin, queue: stream, streams, expected: None, force: false }).await?;
             json!(format!("{reply:?}"))
         }
         Call::ListQueued => {

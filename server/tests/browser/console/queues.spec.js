@@ -100,3 +100,33 @@ test("Skip changes nothing once its row is outdated", async ({ ui, page, standal
     await expect(next).toHaveText("4");
   });
 });
+
+test("a stuck stream shows its worker and its alarm, and its lease can be ended", async ({ ui, page, cluster, api }) => {
+  const basin = await api.createBasin();
+  const post = (action, body) => api.request("POST", `/v1/streams/jobs/${action}`, { basin, body });
+  await ui.open(cluster, `basins/${basin}`);
+  await ui.button("New stream").click();
+  await ui.field("Name").fill("jobs");
+  await page.getByLabel("Create a queue").check();
+  await ui.field("Queued suffix").fill(".chat");
+  await ui.button("Create stream").click();
+  await expect(page.locator(".summary")).toContainText("all streams with suffix .chat");
+  await ui.button("Change max attempts").click();
+  await ui.field("Max attempts").fill("7");
+  await ui.button("Save").click();
+  await expect(page.locator(".summary")).toContainText("Max attempts7");
+
+  await api.createStream(basin, "a.chat");
+  await api.append(basin, "a.chat", ["one"]);
+  await post("claim", { worker: "<b>pod</b>", lease_secs: 600 });
+  const cell = (label) => page.locator(`td[data-label="${label}"]`);
+  await expect(cell("Worker")).toHaveText("<b>pod</b>");
+  await expect(cell("Times")).toHaveText(/^Since .*Until /);
+  await ui.button("End lease a.chat").click();
+  await ui.button("End lease").click();
+  await expect(cell("State")).toHaveText("Ready");
+  const { lease, next, now, records } = await post("claim", {});
+  expect(records).toHaveLength(1);
+  await post("ack", { lease, next, alarm_at: now + 86_400_000 });
+  await expect(cell("Times")).toHaveText(/^Alarm /);
+});

@@ -3,7 +3,7 @@
 //   make watch-kills ARGS="--streams 100000 --writers 1000 --kills 20"
 //
 // Each round writes its share of the streams, and kills or suspends one node and one worker halfway. Ten streams always
-// fail. A consumer of a watch lists once, and must learn of all records from events.
+// fail. A consumer of a watch lists once, and must learn of all records from events. No alarm may be lost or early.
 
 import assert from "node:assert/strict";
 import { openSync, readFileSync, writeFileSync } from "node:fs";
@@ -13,6 +13,7 @@ import { parseArgs } from "node:util";
 import { followWatch } from "../../../../examples/chat/public/watch.js";
 import { Cell } from "../../browser/support/cell.js";
 import { ServerProcess } from "../../browser/support/process.js";
+import { Alarms } from "./alarms.ts";
 import { append, BASIN, recordBody } from "./writer.ts";
 
 /** Long enough for a failover and a flush, so that no stream expires unread. */
@@ -23,6 +24,7 @@ const DOWN_MS = 4000;
 const LEASE_SECONDS = 10;
 /** Streams that each worker handles at once. */
 const CONCURRENCY = 32;
+const ALARMS_PER_ROUND = 200;
 const FAILING = Array.from({ length: 10 }, (_, number) => `s/failing/${number}`);
 
 const { values } = parseArgs({
@@ -37,6 +39,7 @@ for (const [name, value] of Object.entries(values)) assert.match(value, /^[1-9]\
 assert.ok(streams >= 100 * kills, "--streams must be at least 100 times --kills");
 
 const cell = new Cell();
+const alarms = new Alarms(cell);
 const results = join(cell.directory, "results.txt");
 const resultsFile = openSync(results, "a+");
 const workers: ServerProcess[] = [];
@@ -77,6 +80,7 @@ async function start(): Promise<void> {
     workers.push(new ServerProcess(program, args.map(String), env));
   }
   await Promise.all(workers.map((worker) => worker.start()));
+  await alarms.start();
   await Promise.all(FAILING.map((name) => append(cell, name, 0)));
 }
 
@@ -145,7 +149,7 @@ async function runRound(round: number): Promise<void> {
     await (suspends ? process.signal("SIGCONT") : process.start());
   };
   const faults = [disturb(node, DOWN_MS), disturb(worker, suspends ? (LEASE_SECONDS + 2) * 1000 : 0)];
-  await Promise.all([...faults, ...Array.from({ length: writers }, writeAll)]);
+  await Promise.all([...faults, alarms.add(ALARMS_PER_ROUND), ...Array.from({ length: writers }, writeAll)]);
   const fault = `${suspends ? "suspended" : "killed"} node ${(round % 3) + 1} and worker ${round % 4}`;
   report(`round ${round + 1}: ${fault}; ${written} records written`);
   await waitForZero("unhandled records", STALL_SECONDS, async () => {
@@ -204,6 +208,7 @@ try {
   await start();
   for (let round = 0; round < kills; round++) await runRound(round);
   await waitForZero("idle streams with a TTL", TTL_SECONDS + 180, countUnexpired);
+  await waitForZero("alarms", STALL_SECONDS, async () => alarms.pending.size);
   await verifyEnd();
   await Promise.all(workers.map((worker) => worker.kill()));
 } catch (error) {
@@ -216,6 +221,8 @@ try {
 await cell.stop();
 const expired = [...tails.keys()].filter((name) => name.startsWith("s/expiring/")).length;
 report(`passed: ${written} records of ${streams} streams handled in order, ${repeats} of them again`);
+const delaysMs = alarms.delaysMs.toSorted((one, other) => one - other);
+report(`${delaysMs.length} alarms fired, none early, and ${delaysMs[delaysMs.length >> 1]} ms late at the median`);
 report(`${FAILING.length} failing streams are parked, and ${expired} idle streams expired`);
 report(`${((1000 * cpuSeconds()) / streams).toFixed(1)} CPU seconds per 1,000 streams, for all processes`);
 // The consumer of the watch never ends.

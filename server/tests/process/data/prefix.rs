@@ -206,3 +206,38 @@ async fn small_streams_are_requested_together_and_printed_in_order() {
         "{kinds}"
     );
 }
+
+#[tokio::test]
+async fn deleting_a_prefix_needs_a_slash_and_a_confirmation_and_leaves_no_stream() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    shell
+        .ok("for name in 7/a 7/b/c 70/a; do $M create $B/u/$name; done")
+        .await;
+    shell
+        .refuses(&[
+            ("$M delete $B/u/7 --prefix --yes", 2, "ends with a slash"),
+            ("$M delete $B --prefix --yes", 2, "--recursive"),
+            (
+                "$M delete $B/u/7/ --prefix --yes --token $($M token issue t --streams u/7/b --ops list-streams,delete-stream)",
+                5,
+                "for all of test-basin/u/7/",
+            ),
+            (
+                "echo yes | $M delete $B/u/7/ --prefix",
+                2,
+                "would delete 2 streams",
+            ),
+        ])
+        .await;
+    // One deletion fails, and a stream appears behind the list.
+    let is_deletion = |request: &mut Request<Incoming>| request.method() == "DELETE";
+    let (delete, status) = (
+        "delete $B/u/7/ --prefix --yes --json",
+        Some(StatusCode::BAD_GATEWAY),
+    );
+    let ran = shell
+        .run_with_race(delete, is_deletion, "$M create $B/u/7/0", status)
+        .await;
+    assert_eq!(ran.assert_ok().json()["streams"], 3);
+    assert_eq!(shell.ok("$M list $B").await, "test-basin/u/70/a\n");
+}

@@ -123,3 +123,56 @@ async fn a_worker_acknowledges_with_its_next_claim_and_alone_if_that_fails() {
     assert_eq!(requests.join(" "), "claim claim claim ack claim claim claim ack");
     assert_eq!(shell.ok("wc -l < handled").await.trim(), "5");
 }
+
+#[tokio::test]
+async fn an_operator_finds_a_stuck_stream_and_frees_it() -> Result<()> {
+    let (shell, _, server) = Shell::start(&[]).await;
+    shell.ok("$M create $B/jobs --queue '' --suffix s; $M update $B/jobs --max-attempts 3; echo a | $M append $S").await;
+    let queue = queue(&server)?.with_worker_label("pod\x1b1");
+    let job = claim(&queue).await?;
+    for name in ["$B/jobs", "$S"] {
+        let shown = shell.ok(&format!("$M show {name}")).await;
+        assert!(
+            ["leased", "pod", "SINCE", "UNTIL"]
+                .iter()
+                .all(|it| shown.contains(it))
+                && !shown.contains('\x1b'),
+            "{shown}"
+        );
+    }
+    assert_eq!(
+        shell.run("$M show $S --json").await.json()["queues"]["jobs"]["since"],
+        job.now.unwrap()
+    );
+    assert_eq!(
+        shell.run("$M show $B/jobs --json").await.json()["queue"]["max_attempts"],
+        3
+    );
+    shell
+        .refuses(&[
+            ("$M seek $B/jobs s", 4, "--force"),
+            ("$M create $B/jobs --queue '' --if-not-exists", 4, "suffix"),
+            ("$M update $S --max-attempts 1", 2, "not a queue"),
+            ("$M update $B --max-attempts 1", 2, "only to a queue"),
+        ])
+        .await;
+    shell.ok("$M seek $B/jobs s --force").await;
+    assert_eq!(queue.ack_job(&job).await.unwrap_err().code(), Some("lease_lost"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn show_describes_a_stream_whose_queue_does_not_answer() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell.ok("$M create $B/jobs --queue u/; $M create $B/u/1").await;
+    let is_list = |request: &mut Request<Incoming>| request.uri().path().ends_with("/watched");
+    let status = Some(StatusCode::TOO_MANY_REQUESTS);
+    let ran = shell
+        .run_with_race("show $B/u/1 --json", is_list, ":", status)
+        .await;
+    assert!(ran.says("is unknown"), "{ran:?}");
+    assert_eq!(
+        ran.assert_ok().json()["queues"],
+        serde_json::json!({"jobs": null})
+    );
+}

@@ -7,6 +7,7 @@ use millrace_client::{Client, WatchUpdate};
 use millrace_metadata::version::{Feature, VERSION_MAX};
 use millrace_testkit::http_client;
 
+use crate::queues;
 use crate::support::{Node, Scratch, Server, millrace, run};
 use crate::upgrade::backup::program_of;
 use crate::upgrade::life::PATIENCE;
@@ -35,6 +36,18 @@ pub async fn assert_finalizes(node: &Running) {
             !has_queues && refused.to_string().contains("needs version 6"),
             "{refused}"
         ),
+    }
+    if has_queues && !node.meta.version().unwrap().has(Feature::Alarms) {
+        let other = client.basin(BASIN).unwrap().queue("other").unwrap();
+        for refused in [
+            other
+                .create(millrace_client::QueueConfig::new("").suffix("x"))
+                .await,
+            queue.set_max_attempts(1).await,
+            queue.seek_by_force("fork", None).await,
+        ] {
+            assert!(refused.unwrap_err().to_string().contains("needs version 7"));
+        }
     }
     assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
     if !has_queues {
@@ -137,4 +150,39 @@ async fn clients_notice_that_an_earlier_release_creates_a_plain_stream_instead_o
     .await
     .assert_fails("does not support queues");
     server.kill().await
+}
+
+#[tokio::test]
+#[ignore = "needs the programs of earlier releases, which dev/scripts/release.sh builds"]
+async fn a_copy_refuses_alarms_and_suffixes_before_it_opens_streams_in_an_earlier_release()
+-> anyhow::Result<()> {
+    let scratch = Scratch::new("no-alarms")?;
+    let source = queues::node(&scratch)?.start().await?;
+    let node = Node::local(scratch.path(), "target");
+    let mut command = node.server(tokio::process::Command::new(program_of("d33562c").await));
+    let target = Server::ready(Process::spawn(&mut command, &node.log)?).await?;
+    queues::append(&source, "s1", "a").await?;
+    let queue = queues::queue(&source)?;
+    let job = queue.claim(Default::default()).await?.unwrap();
+    job.set_alarm(job.now.unwrap() + 86_400_000);
+    queue.ack_job(&job).await?;
+    let create = [
+        "create",
+        "queued-basin/chats",
+        "--queue=c",
+        "--suffix=x",
+        "--url",
+        source.url(),
+    ];
+    run(&mut millrace(&create)).await.assert_ok();
+
+    let copy = ["copy", source.url(), target.url(), "--finish"];
+    for left_out in ["--exclude=queued-basin/chats", "--exclude=queued-basin/jobs"] {
+        run(millrace(&copy).arg(left_out))
+            .await
+            .assert_fails("needs a target at cluster version 7");
+        let read = http_client::get(format!("{}/b/queued-basin/v1/stream/s1", target.url()));
+        assert!(!read.await?.status().is_success());
+    }
+    Ok(())
 }

@@ -23,6 +23,8 @@ const DUE_PER_CLAIM: usize = 4;
 const PURGED_PER_ITEM: usize = 256;
 const DELAY_MIN_MS: u64 = 1000;
 const DELAY_MAX_MS: u64 = 300_000;
+/// How far a claim looks for the next alarm, which bounds the deleted keys that it passes.
+const ALARM_SCAN_MS: u64 = 3_600_000;
 const EXPIRED: &str = "the lease expired";
 
 pub fn change(txn: &mut Txn<'_>, c: &ChangeQueues) -> Outcome<Response> {
@@ -30,8 +32,11 @@ pub fn change(txn: &mut Txn<'_>, c: &ChangeQueues) -> Outcome<Response> {
         let why = format!("{} items; at most {QUEUE_ITEMS_MAX}", c.items.len());
         return Err(Refused::Invalid(why).into());
     }
-    let (mut editor, mut outcomes) = (Editor::default(), Vec::with_capacity(c.items.len()));
-    let counts_removed = txn.version()?.has(Feature::QueueSkips);
+    let (version, mut outcomes) = (txn.version()?, Vec::with_capacity(c.items.len()));
+    let (mut editor, counts_removed) = (
+        Editor::at(version, Some(c.now_ms)),
+        version.has(Feature::QueueSkips),
+    );
     for item in &c.items {
         outcomes.push(match editor.open(txn, item.queue)? {
             Some(queue) => Step {
@@ -69,13 +74,21 @@ impl Step<'_, '_> {
                 nonce,
                 lease_ms,
                 job_len,
-            } => self.claim(*nonce, *lease_ms, *job_len),
+                worker,
+            } => self.claim(*nonce, *lease_ms, *job_len, worker),
             QueueChange::Seek {
                 stream,
                 next,
                 expected,
-            } => self.seek(*stream, *next, *expected),
-            QueueChange::Ack { lease, next, tail } => self.ack(*lease, *next, *tail),
+                alarm_ms,
+                force,
+            } => self.seek(*stream, *next, *expected, *alarm_ms, *force),
+            QueueChange::Ack {
+                lease,
+                next,
+                tail,
+                alarm_ms,
+            } => self.ack(*lease, *next, *tail, *alarm_ms),
             QueueChange::Extend { lease, lease_ms } => self.with_lease(*lease, |step, row| {
                 // An extension that is committed late must not undo a newer one.
                 let left_ms = row.state.timer_ms().unwrap_or(0).saturating_sub(step.now_ms);
@@ -83,8 +96,13 @@ impl Step<'_, '_> {
                 let state = step.leased(lease.nonce, kept_ms.max(*lease_ms));
                 Some(QueueRow { state, ..row })
             }),
-            QueueChange::Fail { lease, error, tail } => self.with_lease(*lease, |step, row| {
-                let delay_ms = (DELAY_MIN_MS << row.attempts.min(16)).min(DELAY_MAX_MS);
+            QueueChange::Fail {
+                lease,
+                error,
+                tail,
+                delay_ms,
+            } => self.with_lease(*lease, |step, row| {
+                let delay_ms = delay_ms.unwrap_or((DELAY_MIN_MS << row.attempts.min(16)).min(DELAY_MAX_MS));
                 let until_ms = step.now_ms.saturating_add(delay_ms);
                 Some(retrying_before(
                     step.failed(row, error, RowState::Delayed { until_ms }),
@@ -130,7 +148,7 @@ impl Step<'_, '_> {
 
     fn wake(&mut self, stream: StreamId, tail: SeqNum) -> Applied {
         let (old, row) = match self.queue.row(self.txn, stream)? {
-            Some(row) if row.state == RowState::Ahead => (Some(row.state), row),
+            Some(row) if row.state == RowState::Ahead => (Some(row.indexed()), row),
             Some(_) => return Ok(QueueOutcome::Done),
             None => match self.delivered(stream)? {
                 Some(record) => (None, QueueRow::at(record.tail.seq_num, RowState::Ahead)),
@@ -145,11 +163,11 @@ impl Step<'_, '_> {
         Ok(QueueOutcome::Done)
     }
 
-    fn claim(&mut self, nonce: u64, lease_ms: u64, job_len: u32) -> Applied {
+    fn claim(&mut self, nonce: u64, lease_ms: u64, job_len: u32, worker: &str) -> Applied {
         for stream in self.due()? {
             let mut row = self.indexed_row(stream)?;
-            let (old, ready) = (row.state, self.queue.ready());
-            if matches!(old, RowState::Leased { .. }) {
+            let (old, ready) = (row.indexed(), self.queue.ready());
+            if matches!(old.state, RowState::Leased { .. }) {
                 self.queue.expired_leases += 1;
                 row = self.failed(row, EXPIRED, ready);
                 self.count_trimmed(stream, &mut row)?;
@@ -158,12 +176,12 @@ impl Step<'_, '_> {
             }
             self.queue.put(self.txn, stream, Some(old), Some(row));
         }
-        let Some(stream) = self.take_ticket()? else {
+        let Some(stream) = self.take_next()? else {
             return Ok(QueueOutcome::NoWork);
         };
         let mut row = self.indexed_row(stream)?;
-        let old = std::mem::replace(&mut row.state, self.leased(nonce, lease_ms));
-        row.job_len = job_len;
+        let old = row.indexed();
+        (row.state, row.job_len, row.worker) = (self.leased(nonce, lease_ms), job_len, worker.to_owned());
         let QueueRow { next, attempts, .. } = row;
         self.queue.put(self.txn, stream, Some(old), Some(row));
         Ok(QueueOutcome::Granted {
@@ -191,6 +209,29 @@ impl Step<'_, '_> {
         }
         due.extend(far);
         Ok(due.into_iter().map(|(_, stream)| stream).collect())
+    }
+
+    /// Due alarms and ready streams take turns, so that neither can hold up the other.
+    fn take_next(&mut self) -> Result<Option<StreamId>, StoreError> {
+        let is_alarms_turn = !self.queue.state.took_alarm || self.queue.state.counts.ready == 0;
+        let alarm = if is_alarms_turn { self.take_alarm()? } else { None };
+        self.queue.state.took_alarm = alarm.is_some();
+        alarm.map_or_else(|| self.take_ticket(), |stream| Ok(Some(stream)))
+    }
+
+    /// The idle stream whose alarm has been due longest. The caller removes it from the index.
+    fn take_alarm(&mut self) -> Result<Option<StreamId>, StoreError> {
+        let (id, state) = (self.queue.record.id, &mut self.queue.state);
+        if !state.may_have_due_alarms(self.now_ms) {
+            return Ok(None);
+        }
+        let end_ms = self.now_ms.saturating_add(ALARM_SCAN_MS);
+        let first = View::new(&*self.txn).due_alarms(id, state, end_ms, 1)?.pop();
+        (state.alarm_floor_ms, state.alarm_floor_stream) =
+            first.map_or((end_ms, None), |(ms, stream)| (ms, Some(stream)));
+        Ok(first
+            .filter(|(ms, _)| *ms <= self.now_ms)
+            .map(|(_, stream)| stream))
     }
 
     /// The stream that has been ready longest. The caller removes its ticket.
@@ -253,7 +294,7 @@ impl Step<'_, '_> {
         else {
             return Ok(QueueOutcome::LeaseLost);
         };
-        let (old, mut new) = (row.state, edit(self, row));
+        let (old, mut new) = (row.indexed(), edit(self, row));
         if let Some(row) = new.as_mut().filter(|it| !it.state.is_leased_with(lease.nonce)) {
             self.count_trimmed(lease.stream, row)?;
         }
@@ -261,12 +302,17 @@ impl Step<'_, '_> {
         Ok(QueueOutcome::Done)
     }
 
-    fn ack(&mut self, lease: Lease, next: SeqNum, tail: Option<SeqNum>) -> Applied {
+    fn ack(&mut self, lease: Lease, next: SeqNum, tail: Option<SeqNum>, alarm_ms: Option<u64>) -> Applied {
         let Some(record) = self.delivered(lease.stream)? else {
             return Ok(QueueOutcome::LeaseLost);
         };
-        self.with_lease(lease, |step, row| {
-            let row = retrying_before(if next > row.next { row.moved_to(next) } else { row }, tail);
+        self.with_lease(lease, |step, mut row| {
+            let consumes = row.has_due_alarm() || planted(Bug::QueueAlarmConsumedEarly);
+            row.alarm_ms.take_if(|_| consumes);
+            row.set_alarm(alarm_ms);
+            let has_progress = next > row.next || consumes;
+            let next = next.max(row.next);
+            let row = retrying_before(if has_progress { row.moved_to(next) } else { row }, tail);
             if Some(row.next) < tail && !planted(Bug::QueueWakeLost) {
                 Some(step.queue.readied(row))
             } else {
@@ -275,19 +321,32 @@ impl Step<'_, '_> {
         })
     }
 
-    fn seek(&mut self, stream: StreamId, next: Option<SeqNum>, expected: Option<SeqNum>) -> Applied {
+    fn seek(
+        &mut self,
+        stream: StreamId,
+        next: Option<SeqNum>,
+        expected: Option<SeqNum>,
+        alarm_ms: Option<u64>,
+        force: bool,
+    ) -> Applied {
         let Some(record) = self.delivered(stream)? else {
             return Ok(QueueOutcome::StreamGone);
         };
         let (row, flushed) = (self.queue.row(self.txn, stream)?, record.tail.seq_num);
-        let old = row.as_ref().map(|it| it.state);
+        let old = row.as_ref().map(QueueRow::indexed);
         let mut row = row.unwrap_or(QueueRow::at(flushed, RowState::Ahead));
         if expected.is_some_and(|it| it != row.first_kept()) {
             return Ok(QueueOutcome::PositionChanged);
         }
-        if row.state.is_leased_at(self.now_ms) {
-            return Ok(QueueOutcome::Leased);
+        if row.state.is_leased_at(self.now_ms) && (!force || planted(Bug::QueueForcedLeaseCommits)) {
+            return Ok(if force {
+                QueueOutcome::Done
+            } else {
+                QueueOutcome::Leased
+            });
         }
+        row.alarm_ms.take_if(|_| planted(Bug::QueueSeekDropsAlarm));
+        row.set_alarm(alarm_ms);
         self.count_trimmed(stream, &mut row)?;
         // The old row shows that unflushed records exist, for which no further wake-up may come.
         let known_tail = row.next + u64::from(row.state != RowState::Ahead);
@@ -311,7 +370,7 @@ impl Step<'_, '_> {
         let rows = View::new(&*self.txn).queue_rows(id, after, PURGED_PER_ITEM)?;
         self.queue.is_purged = rows.len() < PURGED_PER_ITEM;
         for (stream, row) in rows {
-            self.queue.put(self.txn, stream, Some(row.state), None);
+            self.queue.put(self.txn, stream, Some(row.indexed()), None);
             self.queue.state.purged_through = Some(stream);
         }
         Ok(QueueOutcome::Done)

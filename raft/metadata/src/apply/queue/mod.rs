@@ -41,7 +41,8 @@ struct Change<'a> {
 
 /// Follows the flushed tails, trim points and deletions that `txn` has written. Call it once, after those writes.
 pub fn follow(txn: &mut Txn<'_>, flush: Option<&CommitFlush>) -> Result<(), StoreError> {
-    let has_skips = txn.version()?.has(Feature::QueueSkips);
+    let version = txn.version()?;
+    let has_skips = version.has(Feature::QueueSkips);
     let written = txn.written::<Streams>(&[])?;
     let (mut finder, mut changed) = (View::new(&*txn).watch_finder(), Vec::new());
     for (id, _) in written {
@@ -68,7 +69,7 @@ pub fn follow(txn: &mut Txn<'_>, flush: Option<&CommitFlush>) -> Result<(), Stor
                 .extend(&flushed.commands);
         }
     }
-    let mut editor = Editor::default();
+    let mut editor = Editor::at(version, flush.map(|it| it.now_ms));
     for (old, new, queues) in changed {
         // The queues go with their basin.
         let is_with_basin = new.deletion.is_some() && txn.row::<DeletingBasins>(&new.basin)?.is_some();
@@ -99,8 +100,9 @@ fn follow_stream(txn: &mut Txn<'_>, queue: &mut Queue, change: &Change<'_>) -> R
         (_, Some(_)) => None,
         (None, None) if planted(Bug::QueueRowAtNewTail) => None,
         (None, None) => queue.settled(QueueRow::at(old.tail.seq_num, RowState::Ahead), flushed),
-        (Some(row), None) if row.state == RowState::Ahead && row.next <= flushed => {
+        (Some(mut row), None) if row.state == RowState::Ahead && row.next <= flushed => {
             let next = row.next;
+            row.alarm_ms.take_if(|_| planted(Bug::QueueFlushDropsAlarm));
             queue.settled(row.moved_to(next), flushed)
         }
         (row, None) => row,
@@ -114,7 +116,7 @@ fn follow_stream(txn: &mut Txn<'_>, queue: &mut Queue, change: &Change<'_>) -> R
         }
     }
     if replacement != stored {
-        queue.put(txn, new.id, stored.map(|it| it.state), replacement);
+        queue.put(txn, new.id, stored.as_ref().map(QueueRow::indexed), replacement);
     }
     Ok(())
 }
@@ -145,12 +147,13 @@ fn rewind_in(
         return Ok(());
     }
     let (row, flushed) = (queue.row(txn, stream.id)?, stream.tail.seq_num);
-    let old = row.as_ref().map(|it| it.state);
+    let old = row.as_ref().map(QueueRow::indexed);
     let mut row = row.unwrap_or(QueueRow::at(flushed, RowState::Ahead));
     // Other records will have the later sequence numbers.
     row.commands.retain(|it| it.end <= next);
     row.retry_end = row.retry_end.min(next);
     row.removed_end = row.removed_end.min(next).min(stream.trim);
+    row.alarm_ms.take_if(|_| planted(Bug::QueueRestoreDropsAlarm));
     let next = row.next.min(next);
     let new = match row.state {
         // It keeps its place and its attempts.

@@ -24,7 +24,9 @@ impl Queue {
         let count = if row.next < flushed {
             row.count_removed(flushed)
         } else {
-            u64::from(stream.open.is_some() && row.state != RowState::Ahead && row.removed_end <= row.next)
+            // An alarm's job may have no records.
+            let has_records = row.state != RowState::Ahead && !row.has_due_alarm();
+            u64::from(stream.open.is_some() && has_records && row.removed_end <= row.next)
         };
         self.add_skipped(stream.id, count);
     }

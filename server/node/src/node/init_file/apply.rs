@@ -327,7 +327,8 @@ async fn ensure_stream(
     let (ctx, name) = (RequestContext::internal(), stream.clone());
     let done = match watch {
         Some(watch) => {
-            if let Some(why) = prefixes::mistake(&watch.spec.prefix, Some(basin.as_str())) {
+            let mistake = prefixes::mistake(&watch.spec.prefix, Some(basin.as_str()));
+            if let Some(why) = mistake.or_else(|| prefixes::mistake_in_suffix(&watch.suffix)) {
                 tracing::warn!(%basin, %stream, why, "this {} of the init file may match no stream", watch.kind());
             }
             Watches::of(frontend)
