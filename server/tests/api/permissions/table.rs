@@ -208,7 +208,7 @@ pub fn rows() -> Vec<Row> {
         reads("list queued streams", Queue, call(Call::ListQueued), &[Op::Read], stream, &[ListsWatched]),
         changes("claim", Queue, call(Call::Claim), &[Op::Read], stream, &[Reads(9), Session]).also(&[Op::Append]),
         changes("acknowledge", Leased, call(Call::Ack), &[Op::Read], stream, &[]).also(&[Op::Append]),
-        reads("extend a lease", Leased, call(Call::Extend), &[Op::Read], stream, &[]).also(&[Op::Append]),
+        changes("extend a lease", Leased, call(Call::Extend), &[Op::Read], stream, &[]).also(&[Op::Append]),
         changes("fail a lease", Leased, call(Call::Fail), &[Op::Read], stream, &[]).also(&[Op::Append]),
         changes("seek", Queue, call(Call::Seek), &[Op::Read], stream, &[]).also(&[Op::ReconfigureStream]),
 

@@ -312,7 +312,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             stream_item(reply.stream.unwrap())
         }
         Call::Claim => {
-            let request = ClaimRequest { basin, queue: stream, lease_secs: Some(3600), ..Default::default() };
+            let request = ClaimRequest { basin, queue: stream, lease_secs: Some(3000), ..Default::default() };
             let reply: ClaimResponse = unary(api, "QueueService/Claim", request).await?;
             json!({"lease": reply.lease})
         }

@@ -163,7 +163,7 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
             "/v1/streams",
             json!({"stream": api.stream, "queue": {"prefix": prefix}}),
         ),
-        Call::Claim => post("/v1/streams/{stream}/claim", json!({"lease_secs": 3600})),
+        Call::Claim => post("/v1/streams/{stream}/claim", json!({"lease_secs": 3000})),
         Call::Ack => post("/v1/streams/{stream}/ack", json!({"lease": lease, "next": 1})),
         Call::Extend => post(
             "/v1/streams/{stream}/extend",

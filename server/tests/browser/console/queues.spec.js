@@ -101,7 +101,7 @@ test("Skip changes nothing once its row is outdated", async ({ ui, page, standal
   });
 });
 
-test("a stuck stream shows its worker and its alarm, and its lease can be ended", async ({ ui, page, cluster, api }) => {
+test("a stuck stream shows its worker and alarm, and can be freed", async ({ ui, page, cluster, api }) => {
   const basin = await api.createBasin();
   const post = (action, body) => api.request("POST", `/v1/streams/jobs/${action}`, { basin, body });
   await ui.open(cluster, `basins/${basin}`);
