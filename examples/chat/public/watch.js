@@ -36,7 +36,7 @@ async function list({ getPage, onReset, onState }) {
  */
 async function read(url, position, { getPage, onState, onStatus }) {
   // The first wait is short, so that the status does not lag.
-  for (let wait = 1; ; wait = WAIT_SECONDS) {
+  for (let wait = 1, tail = 0; ; wait = WAIT_SECONDS) {
     const options = { cache: /** @type {const} */ ("no-store"), signal: AbortSignal.timeout(TIMEOUT_MS) };
     const response = await fetch(`${url}&seq_num=${position.next}&wait=${wait}`, options);
     const { records, message } = await response.json();
@@ -50,9 +50,12 @@ async function read(url, position, { getPage, onState, onStatus }) {
       if (event.stream) onState(event);
     }
     if (records.length > 0) continue;
+    // The events before that tail have expired.
+    if (position.next < tail) return;
     // A restored watch may happen to end at the same position.
     const page = await getPage({ limit: "1" });
-    if (page.epoch !== position.epoch || page.next_seq_num !== position.next) return;
+    if (page.epoch !== position.epoch || page.next_seq_num < position.next) return;
+    tail = page.next_seq_num;
   }
 }
 

@@ -218,7 +218,7 @@ async fn deleting_a_prefix_needs_a_slash_and_a_confirmation_and_leaves_no_stream
             ("$M delete $B/u/7 --prefix --yes", 2, "ends with a slash"),
             ("$M delete $B --prefix --yes", 2, "--recursive"),
             (
-                "$M delete $B/u/7/ --prefix --yes --token $($M token issue t --streams u/7/b --ops list-streams,delete-stream)",
+                "$M delete $B/u/7/ --prefix --yes --token $($M token issue t --streams u/7/b --ops list-streams,delete-stream --data-dir node-data)",
                 5,
                 "for all of test-basin/u/7/",
             ),
