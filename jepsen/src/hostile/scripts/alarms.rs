@@ -37,18 +37,13 @@ pub async fn run(operator: Team) -> anyhow::Result<()> {
         reason = "the nodes run on this machine, with its clock"
     )]
     let alarm_at = (SystemTime::UNIX_EPOCH.elapsed()? + AHEAD).as_millis() as u64;
-    each(STREAMS / SEEK_STREAMS, async |page| {
+    // One at a time, because each takes much of a client's share of memory.
+    for page in 0..STREAMS / SEEK_STREAMS {
         let streams = (0..SEEK_STREAMS)
             .map(|it| json!({"stream": name(page * SEEK_STREAMS + it), "alarm_at": alarm_at}));
-        tenant
-            .post(
-                &format!("{QUEUE}/seek"),
-                json!({"streams": Vec::from_iter(streams)}),
-            )
-            .await
-            .map(drop)
-    })
-    .await?;
+        let body = json!({"streams": Vec::from_iter(streams)});
+        tenant.post(&format!("{QUEUE}/seek"), body).await?;
+    }
     sleep(AHEAD).await;
 
     let (order, active) = (Mutex::new(Vec::new()), name(STREAMS));
