@@ -29,7 +29,7 @@ pub struct Job {
     pub attempt: u32,
     /// The number of records, other than commands, that were trimmed or had expired before they could be delivered.
     pub skipped: u64,
-    /// Whether the stream was [closed](Stream::close) after these records.
+    /// Whether the stream was [closed](crate::Stream::close) after these records.
     pub closed: bool,
     /// The cluster's time at the claim, in milliseconds since the Unix epoch. Compare deadlines with this, and not with
     /// the worker's clock. `None` below [cluster version](crate#older-servers) 7, which has no alarms.
