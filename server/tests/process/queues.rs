@@ -33,6 +33,17 @@ pub fn node(scratch: &Scratch) -> Result<Node> {
     ]))
 }
 
+#[tokio::test]
+async fn a_wildcard_in_a_suffix_of_the_init_file_is_explained() -> Result<()> {
+    let scratch = Scratch::new("suffix")?;
+    let node = node(&scratch)?;
+    let init = INIT.replace("max_attempts = 1", "suffix = '*.chat'");
+    std::fs::write(scratch.path().join("init.toml"), init)?;
+    let log = node.start().await?.stop().await?;
+    assert!(log.contains("did you mean"), "{log}");
+    Ok(())
+}
+
 pub fn queue(server: &Server) -> Result<Queue> {
     Ok(Client::builder()
         .endpoints([server.url()])

@@ -89,18 +89,17 @@ pub(super) fn wake(model: &mut Model, stream: u128, tail: u64) {
 }
 
 pub(super) fn seek(model: &mut Model, now_ms: u64, stream: u128, next: Option<u64>) -> QueueOutcome {
-    let stream = StreamId(stream);
-    change(
-        model,
-        now_ms,
-        QueueChange::Seek {
-            stream,
-            next,
-            expected: None,
-            alarm_ms: None,
-            force: false,
-        },
-    )
+    change(model, now_ms, seeking(stream, next, None, false))
+}
+
+pub(super) fn seeking(stream: u128, next: Option<u64>, alarm_ms: Option<u64>, force: bool) -> QueueChange {
+    QueueChange::Seek {
+        stream: StreamId(stream),
+        next,
+        expected: None,
+        alarm_ms,
+        force,
+    }
 }
 
 pub(super) fn state(model: &Model, stream: u128) -> Option<RowState> {

@@ -41,18 +41,7 @@ fn seek_with(
     alarm_ms: Option<u64>,
     force: bool,
 ) -> QueueOutcome {
-    let (stream, next, expected) = (StreamId(stream), None, None);
-    change(
-        model,
-        now_ms,
-        QueueChange::Seek {
-            stream,
-            next,
-            expected,
-            alarm_ms,
-            force,
-        },
-    )
+    change(model, now_ms, seeking(stream, None, alarm_ms, force))
 }
 
 /// Stream 1 is idle, and has this alarm.

@@ -24,8 +24,8 @@ const REFUSED_MAX: usize = 100;
 
 /// Retry streams of a queue, or move their positions
 ///
-/// Without a new position, the streams are retried from where they are. A stream that a worker has at
-/// the moment is refused unless you pass --force, and the exit status is then 4. Alarms stay.
+/// Without a new position, the streams are retried from where they are. A stream that a worker currently
+/// has is refused unless you pass --force, and the exit status is then 4. Alarms stay.
 #[derive(Args)]
 #[command(override_usage = "millrace seek [OPTIONS] <BASIN/QUEUE> <STREAM...|--parked|--from-start>")]
 #[command(group(ArgGroup::new("selection").required(true).multiple(true)), group(ArgGroup::new("position")))]

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::queues::{ack, append, claim, create, listed, metric, queued};
 use crate::http::access_tokens::{issue, node, operator_of, with};
+use crate::http::audit::{audited, event};
 use crate::http::support::{Api, Reply};
 
 fn ms(value: &Value) -> u64 {
@@ -181,4 +182,21 @@ async fn a_patch_changes_only_max_attempts_of_a_queue() {
     let failure = json!({"lease": claim(&api, json!({})).await["lease"]});
     api.post("/streams/q/fail", failure).await.expect(204);
     assert_eq!(first(&api).await["state"], "parked");
+}
+
+#[tokio::test]
+async fn the_audit_records_a_forced_seek_and_a_new_max_attempts() {
+    let seek = json!({"streams": [{"stream": "s1"}], "force": true});
+    for (field, value) in [("force", json!(true)), ("max_attempts", json!(3))] {
+        let node = audited();
+        let api = operator_of(&node).await;
+        create(&api, "q", json!({"prefix": "s"})).await.expect(201);
+        append(&api, "s1", &["a"]).await;
+        let reply = match field {
+            "force" => api.post("/streams/q/seek", seek.clone()).await,
+            _ => api.patch("/streams/q", json!({"queue": {field: value}})).await,
+        };
+        reply.expect(200);
+        assert_eq!(event(&api, "reconfigure-stream", "done").await[field], value);
+    }
 }

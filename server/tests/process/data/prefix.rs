@@ -174,6 +174,8 @@ async fn a_prefix_in_another_spelling_is_explained() {
         let basin = if args.contains("$B/'p") { "test-basin/" } else { "" };
         assert!(ran.says(&format!("did you mean \"{basin}p/\"?")), "{ran:?}");
     }
+    let ran = shell.run("$M create $B/q --queue p/ --suffix '*.chat'").await;
+    assert!(ran.assert_ok().says("did you mean \".chat\"?"));
     shell.run("$M read $B/'p/*'").await.assert_fails("add --prefix");
     let ran = shell.run("$M cluster streams $B/p/ --data-dir node-data").await;
     ran.assert_prints("p/1");
@@ -238,6 +240,7 @@ async fn deleting_a_prefix_needs_a_slash_and_a_confirmation_and_leaves_no_stream
     let ran = shell
         .run_with_race(delete, is_deletion, "$M create $B/u/7/0", status)
         .await;
+    assert!(ran.says("can create them again"));
     assert_eq!(ran.assert_ok().json()["streams"], 3);
     assert_eq!(shell.ok("$M list $B").await, "test-basin/u/70/a\n");
 }
