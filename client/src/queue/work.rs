@@ -1,16 +1,18 @@
 //! Runs a handler for each job of a queue.
 
 use std::fmt::Display;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryStreamExt};
-use millrace_api::limits::LEASE_DEFAULT;
-use tokio::time::timeout;
+use millrace_api::limits::{LEASE_DEFAULT, LEASE_MAX};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
 
-use super::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERRORS, Worker};
+use super::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERROR, Worker};
 use super::{ClaimOptions, Job, Queue};
 use crate::Error;
 use crate::retry::Backoff;
@@ -76,7 +78,8 @@ impl Queue {
     ///
     /// `Ok` acknowledges the job, and stores its [alarm](Job::set_alarm). An error or a panic [fails](Self::fail_job) it, and is
     /// logged with `tracing`. The handler is canceled if its lease is lost or it exceeds its timeout. All handlers and
-    /// extensions run in the calling task, so use `spawn_blocking` for work that blocks.
+    /// extensions run in the calling task, so use `spawn_blocking` for work that blocks. A worker that has been blocked
+    /// takes longer leases from then on.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -97,7 +100,8 @@ impl Queue {
     /// ```
     ///
     /// # Errors
-    /// One that no retry can cure, such as a deleted queue or a revoked token. Others are logged and retried for ever.
+    /// One that no retry can cure, such as a deleted queue, a revoked token or a missing encryption key. Others
+    /// are logged and retried for ever.
     pub async fn work<F, E>(&self, options: WorkOptions, handler: impl Fn(Job) -> F) -> Result<(), Error>
     where
         F: Future<Output = Result<(), E>>,
@@ -119,32 +123,63 @@ impl Queue {
         E: Display,
     {
         let (queue, stop, handler) = (self, stop.shared(), &handler);
-        let pool = &Pool { queue, options, stop };
-        let slots = (0..options.concurrency).map(|_| async move {
-            while let Some(mut job) = worker::next_job(pool).await? {
-                while let Some(next) = pool.run(job, handler).await {
-                    job = next;
+        let wanted_lease = &Mutex::new(options.lease);
+        let slots = (0..options.concurrency).map(|_| {
+            let slot = Slot {
+                queue,
+                options,
+                stop: stop.clone(),
+                wanted_lease,
+                lease: Mutex::new(options.lease),
+            };
+            async move {
+                while let Some(mut job) = worker::next_job(&slot).await? {
+                    while let Some(next) = slot.run(job, handler).await {
+                        job = next;
+                    }
                 }
+                Ok::<_, Error>(())
             }
-            Ok::<_, Error>(())
         });
-        let mut slots: FuturesUnordered<_> = slots.collect();
-        while slots.try_next().await?.is_some() {}
-        Ok(())
+        let slots: FuturesUnordered<_> = slots.collect();
+        lengthen_lease_if_blocked(slots.try_collect(), wanted_lease).await
     }
 }
 
-struct Pool<'a, S> {
+/// No lease is extended while a handler blocks. If that happened in every attempt, every stream would be parked.
+async fn lengthen_lease_if_blocked<T>(work: impl Future<Output = T>, lease: &Mutex<Duration>) -> T {
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        let start = Instant::now();
+        let polled = work.as_mut().poll(context);
+        let (blocked, mut lease) = (start.elapsed(), lease.lock());
+        if blocked > *lease / 2 {
+            *lease = LEASE_MAX.min(blocked * 3);
+            tracing::warn!(?blocked, lease = ?*lease, "a handler blocked the worker, which now takes longer leases; use spawn_blocking");
+        }
+        polled
+    })
+    .await
+}
+
+/// Handles one job at a time.
+struct Slot<'a, S> {
     queue: &'a Queue,
     options: WorkOptions,
     stop: S,
+    /// For the next claim of any slot.
+    wanted_lease: &'a Mutex<Duration>,
+    /// Of this slot's latest claim.
+    lease: Mutex<Duration>,
 }
 
-impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
-    fn claim_options(&self) -> ClaimOptions {
+impl<S: Future<Output = ()> + Clone> Slot<'_, S> {
+    fn begin_claim(&self) -> ClaimOptions {
+        let lease = *self.wanted_lease.lock();
+        *self.lease.lock() = lease;
         ClaimOptions {
             wait: None,
-            lease: Some(self.options.lease),
+            lease: Some(lease),
             count: self.options.count,
         }
     }
@@ -214,14 +249,14 @@ impl<S: Future<Output = ()> + Clone> Pool<'_, S> {
     }
 }
 
-impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
+impl<S: Future<Output = ()> + Clone> Worker for Slot<'_, S> {
     type Job = Job;
     type Lease = str;
     type Error = Error;
     type Backoff = Backoff;
 
     fn lease_duration(&self) -> Duration {
-        self.options.lease
+        *self.lease.lock()
     }
 
     async fn stopped(&self) {
@@ -229,7 +264,7 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
     }
 
     async fn claim(&self) -> Result<Option<Job>, Error> {
-        self.queue.claim(self.claim_options()).await.inspect_err(|error| {
+        self.queue.claim(self.begin_claim()).await.inspect_err(|error| {
             if is_temporary(error) {
                 tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
             }
@@ -238,13 +273,17 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
 
     async fn ack_and_claim(&self, lease: &str, ack: Ack) -> Result<Option<Job>, Error> {
         self.queue
-            .send_ack_and_claim(lease, ack, self.claim_options())
+            .send_ack_and_claim(lease, ack, self.begin_claim())
             .await
     }
 
     async fn send(&self, lease: &str, request: LeaseRequest<'_>, limit: Duration) -> Result<(), Error> {
         match request {
-            LeaseRequest::Extend => self.queue.extend_within(limit, lease, self.options.lease).await,
+            LeaseRequest::Extend => {
+                self.queue
+                    .extend_within(limit, lease, self.lease_duration())
+                    .await
+            }
             LeaseRequest::Ack(ack) => self.queue.ack_within(limit, lease, ack).await,
             LeaseRequest::Fail { error, retry_secs } => {
                 self.queue.fail_within(limit, lease, error, retry_secs).await
@@ -266,5 +305,5 @@ impl<S: Future<Output = ()> + Clone> Worker for Pool<'_, S> {
 }
 
 fn is_temporary(error: &Error) -> bool {
-    error.retryable() || STREAM_ERRORS.iter().any(|it| error.code() == Some(it.as_str()))
+    error.retryable() || error.code() == Some(STREAM_ERROR.as_str())
 }

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// After a claim without a job, which a stopping node answers at once.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The server has counted such an error of a claim as one stream's failure, and the next claim gets another stream.
-pub const STREAM_ERRORS: [ErrorCode; 2] = [ErrorCode::BadHeader, ErrorCode::DecryptionFailed];
+/// The server has counted this error of a claim as one stream's failure, and the next claim gets another stream.
+pub const STREAM_ERROR: ErrorCode = ErrorCode::DecryptionFailed;
 
 #[derive(Clone, Copy)]
 pub struct Ack {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
-use millrace_api::error::ErrorCode;
+use millrace_api::error::{ErrorCode, ErrorReason};
 use millrace_api::json::{AckRequest, Claimed, Lease, first_binary_record};
 use millrace_api::limits::{BATCH_RECORDS_MAX, CLAIM_WAIT_DEFAULT, UNARY_WAIT_MAX, WORKER_LABEL_LEN_MAX};
 use millrace_api::name::StreamName;
@@ -23,6 +23,8 @@ use crate::queue_inbox::{Answer, Grant};
 /// How long after its wait a claim still passes over streams that have nothing to deliver. Then it delivers an empty job,
 /// because no job would mean that there is no work.
 const OVERTIME: Duration = Duration::from_secs(2);
+/// Slows a worker that keeps claiming without a key.
+const MISSING_KEY_DELAY_MS: u64 = 1000;
 
 /// `None` takes the default.
 #[derive(Debug, Clone)]
@@ -324,6 +326,10 @@ impl Queue<'_> {
             _ if is_deleted(&error) => {
                 return self.end(grant, failure(lease, "the stream is deleted")).await;
             }
+            // A worker without a key would otherwise use up the attempts of every stream.
+            _ if error.reason() == Some(ErrorReason::EncryptionKey) => {
+                QueueChange::release(lease, MISSING_KEY_DELAY_MS)
+            }
             _ if is_streams_fault(&error) => failure(lease, &error.to_string()),
             // Other streams go first meanwhile.
             (Some(ErrorCode::Storage | ErrorCode::RateLimited), Some(delay)) => {
@@ -366,7 +372,7 @@ fn failure(lease: Lease, error: &str) -> QueueChange {
     }
 }
 
-/// Damaged records, a missing or wrong key, or the wrong format.
+/// Damaged records, a wrong key, or the wrong format.
 fn is_streams_fault(error: &ServiceError) -> bool {
     use ErrorCode::*;
     matches!(error.code(), Some(Storage | BadHeader | DecryptionFailed)) && error.retry_after().is_none()

@@ -17,7 +17,7 @@ use millrace_api::json::{
 };
 use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX, WORKER_LABEL_LEN_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
-use millrace_client::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERRORS};
+use millrace_client::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERROR};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
 use rustix::io::Errno;
@@ -283,7 +283,7 @@ impl Worker {
 
     async fn claim_and_warn(&self, request: ClaimRequest) -> Result<Option<Job>, Error> {
         match self.send_claim(request).await {
-            Err(error) if STREAM_ERRORS.iter().any(|it| error.has_code(*it)) => {
+            Err(error) if error.has_code(STREAM_ERROR) => {
                 note(&format!("millrace: warning: {}", Failure::from(error)));
                 Ok(None)
             }

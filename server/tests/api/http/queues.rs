@@ -451,7 +451,7 @@ async fn a_claim_for_text_stops_at_a_binary_record() {
 }
 
 #[tokio::test]
-async fn a_claim_without_the_key_fails_its_stream_and_names_it() {
+async fn a_claim_without_the_key_names_its_stream_and_costs_no_attempt() {
     let api = Api::with_config(json!({"stream_cipher": "aegis-256", "create_stream_on_append": true})).await;
     create(&api, "q", json!({"prefix": "s"})).await.expect(201);
     let keyed = async |path: &str, body: Value| {
@@ -468,7 +468,7 @@ async fn a_claim_without_the_key_fails_its_stream_and_names_it() {
         "{refused}"
     );
     let job = keyed("/streams/q/claim", json!({})).await;
-    assert_eq!((bodies(&job), &job["attempt"]), (vec!["secret"], &json!(2)));
+    assert_eq!((bodies(&job), &job["attempt"]), (vec!["secret"], &json!(1)));
 }
 
 #[tokio::test]
