@@ -59,10 +59,10 @@ build: deps ## Build the release binary and its debug symbols, and print the pat
 	$(if $(CROSS),@dev/scripts/deps.sh cross && { $(ENV) target_arm64 && build_release; })
 	$(if $(NATIVE),@dev/scripts/env.sh build_release)
 
-dist: $(if $(PROGRAM),,build) ## Package the release binary, or PROGRAM, in ./dist; ARGS selects from tarball, deb, image, wheel, npm
+dist: $(if $(or $(PROGRAM),$(if $(ARGS),$(if $(filter-out client,$(ARGS)),,only))),,build) ## Package the release binary, or PROGRAM, in ./dist; ARGS selects from tarball, deb, image, wheel, npm, client
 	@$(ENV) dev/scripts/dist/build.sh $(RELEASE_PROGRAM) dist $(ARGS)
 
-dist-check: ## Install and use everything in ./dist, as root; ARGS selects from tarball, wheel, npm, deb, image, compose, cargo, arm
+dist-check: ## Install and use everything in ./dist, as root; ARGS selects from tarball, wheel, npm, client, deb, image, compose, cargo, arm
 	@dev/scripts/dist/check.sh dist $(ARGS)
 
 bench: $(if $(PROGRAM),,$(if $(filter -h --help,$(or $(ARGS),-h)),,build)) ## Run the benchmark that ARGS names, or list them (dev/bench/README.md)

@@ -3,7 +3,7 @@
 #   GitHub release   the packages and debug symbols for x86-64 and ARM64, and the chart, with checksums
 #   ghcr.io          the image as OWNER/REPOSITORY, and the chart as OWNER/charts/millrace
 #   PyPI             the wheels; register this workflow there as a trusted publisher, with the environment `pypi`
-#   npm              the npm package; likewise, with the environment `npm`. Its first version must be published by hand
+#   npm              the npm packages; likewise, with the environment `npm`. Their first versions must be published by hand
 #
 # The tests under systemd and Kubernetes need a runner with cgroup v1, which GitHub does not host. Put its label in the
 # repository variable CGROUP_V1_RUNNER. Without one the release fails, unless the variable SKIP_CGROUP_V1 is the tag.
@@ -126,11 +126,11 @@ jobs:
           path: dist
       - run: sudo apt-get update
       # The job `cgroup-v1` has the checks that this skips.
-      - run: sudo SKIP_CGROUP_V1=1 dev/scripts/dist/check.sh dist tarball wheel npm deb image compose
+      - run: sudo SKIP_CGROUP_V1=1 dev/scripts/dist/check.sh dist tarball wheel npm client deb image compose
       - uses: actions/setup-node@v4
         with:
           node-version: 20
-      - run: sudo NODE="$(command -v node)" dev/scripts/dist/check.sh dist npm
+      - run: sudo NODE="$(command -v node)" dev/scripts/dist/check.sh dist npm client
       - name: Install the Debian package on the runner
         run: |
           sudo apt-get install --yes ./dist/millrace_*_"$(dpkg --print-architecture)".deb
@@ -225,3 +225,4 @@ jobs:
         with:
           node-version: 24
       - run: npm publish ./dist/millrace-server-*.tgz
+      - run: npm publish ./dist/millrace-client-*.tgz

@@ -6,6 +6,7 @@ import signal
 import sys
 from http.client import HTTPException
 
+import answers
 import appends
 import churn
 import conversations
@@ -37,6 +38,7 @@ BENCHMARKS = [
     new_streams.BENCHMARK,
     followers.BENCHMARK,
     conversations.BENCHMARK,
+    answers.BENCHMARK,
     erasure.BENCHMARK,
     failover.BENCHMARK,
     ttl.BENCHMARK,

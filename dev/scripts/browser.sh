@@ -19,6 +19,12 @@ MILLRACE_BIN=$(realpath "$1")
 shift
 [ -n "${CHROMIUM:-}" ] || "$root/dev/scripts/deps.sh" browser
 CHROMIUM=$(command -v "${CHROMIUM:-chromium}") || die "browser not found: check CHROMIUM"
-export MILLRACE_BIN CHROMIUM
+PYTHON=$("$root/dev/scripts/clients.sh" --sdks)/bin/python
+# The directory in which the agent example runs.
+AGENT_DIR=$(mktemp -d "${TMPDIR:-/tmp}/millrace-agent.XXXXXX")
+trap 'rm -rf "$AGENT_DIR"' EXIT
+ln -s "$root"/examples/agent/{*.py,public} "$AGENT_DIR"
+"$root/dev/scripts/dist/client.sh" "$AGENT_DIR/node_modules/millrace-client"
+export MILLRACE_BIN CHROMIUM PYTHON AGENT_DIR
 
-exec "$root/dev/scripts/node.sh" playwright test --config "$root/server/tests/browser/playwright.config.js" "$@"
+"$root/dev/scripts/node.sh" playwright test --config "$root/server/tests/browser/playwright.config.js" "$@"

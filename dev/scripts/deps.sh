@@ -132,11 +132,11 @@ want() {
     make) has make || { missing+=(make); packages+=(make); } ;;
     python) python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); } ;;
     dist-tarball | dist-wheel) want python ;;
-    dist-npm) want python; need jq ;;
+    dist-npm | dist-client) want python; need jq ;;
     dist-deb) want python; need dh:debhelper ;;
     dist-image) want python; need buildah jq ;;
     check-tarball | check-cargo) need curl jq ;;
-    check-wheel | check-npm) want python; need curl jq ;;
+    check-wheel | check-npm | check-client) want python; need curl jq ;;
     check-arm) want qemu; want python; need curl jq skopeo umoci ;;
     check-deb) need lintian ;;
     check-image) want python; need curl jq runc skopeo umoci ip:iproute2 dnsmasq:dnsmasq-base ;;

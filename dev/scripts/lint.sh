@@ -92,10 +92,13 @@ if [ ${#python[@]} -gt 0 ]; then
   "$venv/bin/python" -m ruff check --no-cache --config dev/ruff.toml "${python[@]}" || failed+=("ruff check")
   "$venv/bin/python" -m ruff format --no-cache --config dev/ruff.toml --check "${python[@]}" || failed+=("ruff format")
   # One file at a time, because scripts in different folders may share a name. Errors in imported files are not reported,
-  # so excluded files stay excluded. Third-party packages are not installed here and have the type Any.
+  # so excluded files stay excluded. Third-party packages have the type Any, except in the client package and its example.
+  sdks=$(dev/scripts/clients.sh --sdks)
   for file in "${typed[@]}"; do
-    MYPYPATH=dev/bench "$venv/bin/python" -m mypy --strict --follow-imports=silent --ignore-missing-imports --no-error-summary \
-      --cache-dir "$venv/mypy-cache" "$file" || failed+=("mypy $file")
+    options=(--cache-dir "$venv/mypy-cache")
+    [[ ! $file =~ ^\./(packages|examples/agent)/ ]] || options=(--cache-dir "$sdks/mypy-cache" --python-executable "$sdks/bin/python")
+    MYPYPATH=dev/bench:packages/python "$venv/bin/python" -m mypy --strict --follow-imports=silent --ignore-missing-imports \
+      --no-error-summary "${options[@]}" "$file" || failed+=("mypy $file")
   done
 fi
 if [ ${#shell[@]} -gt 0 ]; then

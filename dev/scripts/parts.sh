@@ -95,9 +95,9 @@ part_doc-tests() { ## [ci] Examples in Rust documentation, warnings in the clien
   dev/scripts/package.sh crates --no-verify --quiet
 }
 
-part_clients() { ## [ci] S2's Python and TypeScript SDKs, and the examples in the docs
+part_clients() { ## [ci] S2's Python and TypeScript SDKs, our packages, the scenarios of all workers, and the examples in the docs
   no_arguments "$@"
-  use_dev --example quickstart --example first_records
+  use_dev --example quickstart --example first_records --example scenario_worker
   dev/scripts/clients.sh "$MILLRACE_BIN"
 }
 
@@ -115,7 +115,7 @@ part_durable-streams() { ## [ci] The Durable Streams conformance suite and real 
   dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
 }
 
-part_browser() { ## [ci] The console, read links and the chat example in Chromium; arguments go to Playwright
+part_browser() { ## [ci] The console, read links and the agent example in Chromium; arguments go to Playwright
   use_dev
   [ $# -gt 0 ] || set -- --grep-invert @slow
   dev/scripts/browser.sh "$MILLRACE_BIN" "$@"
@@ -328,10 +328,10 @@ part_install() { ## `cargo install --git --debug` of the last commit gives a wor
   CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false INSTALL_OPTIONS=--debug dev/scripts/dist/check.sh dist cargo
 }
 
-part_packages() { ## The tarball, wheel, npm package, Debian package and image, installed and used
+part_packages() { ## The tarball, wheel, npm package, client packages, Debian package and image, installed and used
   need_root
   use_server
-  [ $# -gt 0 ] || set -- tarball wheel npm deb image compose
+  [ $# -gt 0 ] || set -- tarball wheel npm client deb image compose
   strip -o "$work/millrace" "$MILLRACE_BIN"
   dev/scripts/dist/build.sh "$work/millrace" "$work/dist"
   # Compressed, this build is about 7 MiB larger than a release, which `make dist-check` holds to 30 MiB.

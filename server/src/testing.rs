@@ -80,9 +80,10 @@ impl TestServer {
         self.endpoint.token.reveal()
     }
 
-    /// The variables that point S2's SDKs and the `millrace` command at this node, for [`std::process::Command::envs`].
+    /// The variables that point clients and the `millrace` command at this node, for [`std::process::Command::envs`].
     pub fn env(&self) -> Vec<(&'static str, String)> {
         vec![
+            ("MILLRACE_ENDPOINTS", self.url().to_owned()),
             ("S2_ACCOUNT_ENDPOINT", self.url().to_owned()),
             ("S2_BASIN_ENDPOINT", self.url().to_owned()),
             ("S2_ACCESS_TOKEN", self.access_token().to_owned()),

@@ -26,7 +26,7 @@ export interface Server extends AsyncDisposable {
   /** The argument for `new S2()`. */
   readonly clientOptions: { accessToken: string; endpoints: { account: string; basin: string } };
   /** The variables that point S2's SDKs and the `millrace` command at this server. */
-  readonly env: { S2_ACCOUNT_ENDPOINT: string; S2_BASIN_ENDPOINT: string; S2_ACCESS_TOKEN: string };
+  readonly env: Record<"MILLRACE_ENDPOINTS" | "S2_ACCOUNT_ENDPOINT" | "S2_BASIN_ENDPOINT" | "S2_ACCESS_TOKEN", string>;
   /** The server's process ID. */
   readonly pid: number;
   /** The last lines that the server printed. */
@@ -106,7 +106,7 @@ export async function start(options: StartOptions = {}): Promise<Server> {
       url,
       basin,
       clientOptions: { accessToken, endpoints: { account: url, basin: url } },
-      env: { S2_ACCOUNT_ENDPOINT: url, S2_BASIN_ENDPOINT: url, S2_ACCESS_TOKEN: accessToken },
+      env: { MILLRACE_ENDPOINTS: url, S2_ACCOUNT_ENDPOINT: url, S2_BASIN_ENDPOINT: url, S2_ACCESS_TOKEN: accessToken },
       pid: child.pid as number,
       get log() {
         return lines.join("\n");

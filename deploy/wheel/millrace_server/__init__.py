@@ -64,8 +64,9 @@ class Server:
 
     @property
     def env(self) -> dict[str, str]:
-        """The variables that point S2's SDKs and the `millrace` command at this server."""
-        return {"S2_ACCOUNT_ENDPOINT": self.url, "S2_BASIN_ENDPOINT": self.url, "S2_ACCESS_TOKEN": self.access_token}
+        """The variables that point Millrace's clients, S2's SDKs and the `millrace` command at this server."""
+        endpoints = dict.fromkeys(("MILLRACE_ENDPOINTS", "S2_ACCOUNT_ENDPOINT", "S2_BASIN_ENDPOINT"), self.url)
+        return {**endpoints, "S2_ACCESS_TOKEN": self.access_token}
 
     @property
     def pid(self) -> int:

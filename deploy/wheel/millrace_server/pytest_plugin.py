@@ -8,7 +8,7 @@ from . import Server, start
 
 
 def _millrace(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
-    """A Millrace server for this test alone. The S2_* environment variables point at it."""
+    """A Millrace server for this test alone. The variables in its `env` point at it."""
     with start() as server:
         for name, value in server.env.items():
             monkeypatch.setenv(name, value)

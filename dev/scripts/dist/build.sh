@@ -1,22 +1,26 @@
 #!/usr/bin/env bash
 # Packages `millrace` binaries, which must be built from this checkout. `make dist` runs it.
 #
-#   dev/scripts/dist/build.sh PROGRAM[:PROGRAM] OUT_DIR [tarball|deb|image|wheel|npm]...      default: all five
+#   dev/scripts/dist/build.sh PROGRAM[:PROGRAM] OUT_DIR [tarball|deb|image|wheel|npm|client]...      default: all six
 #
 # Each package has the architecture of its program. With a program for x86-64 and one for ARM64, the npm package
 # contains both, and so does a further image archive.
+# `client` is millrace-client for Python and for TypeScript. Alone, it needs no program: PROGRAM can be empty.
 # The results replace those of earlier runs in OUT_DIR.
 set -euo pipefail
 # shellcheck source=dev/scripts/dist/common.sh
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
 [ $# -ge 2 ] || usage
-IFS=: read -r -a programs <<< "$1"
-mapfile -t programs < <(realpath -m "${programs[@]}")
+programs=()
+if [ "${*:3}" != client ]; then
+  IFS=: read -r -a programs <<< "$1"
+  mapfile -t programs < <(realpath -m "${programs[@]}")
+fi
 out=$(realpath -m "$2") parts=("${@:3}")
-[ ${#parts[@]} -gt 0 ] || parts=(tarball deb image wheel npm)
+[ ${#parts[@]} -gt 0 ] || parts=(tarball deb image wheel npm client)
 for part in "${parts[@]}"; do
-  [[ $part =~ ^(tarball|deb|image|wheel|npm)$ ]] || usage
+  [[ $part =~ ^(tarball|deb|image|wheel|npm|client)$ ]] || usage
 done
 
 # Sets the architecture and version from $program.
@@ -137,19 +141,36 @@ npm_archive() {
   archive -C "$work" -zf "$work/out/millrace-server-$version.tgz" package
 }
 
+client() {
+  local own
+  own=$(jq -r .version packages/typescript/package.json)
+  [[ $own = "${version:-$own}" ]] && grep -qx "version = \"$own\"" packages/python/pyproject.toml \
+    || die "the packages in ./packages must both have the version ${version:-$own}"
+  install_python_tools
+  cp -r packages/python "$work/python"
+  cp LICENSE-* "$work/python"
+  "$python_tools/bin/pip" wheel --quiet --disable-pip-version-check --no-index --no-deps --no-build-isolation \
+    --wheel-dir "$work/out" "$work/python"
+  dev/scripts/dist/client.sh "$work/client/package"
+  npm_manifest packages/typescript "$own" > "$work/client/package/package.json"
+  archive -C "$work/client" -zf "$work/out/millrace-client-$own.tgz" package
+}
+
 for program in "${programs[@]}"; do
   identify
   for part in "${parts[@]}"; do
+    [ "$part" != client ] || continue
     echo "building for $arch: $part" >&2
     "$part" > /dev/null
   done
 done
 [[ ${parts[*]} != *npm* ]] || npm_archive
+[[ ${parts[*]} != *client* ]] || client
 [[ ${parts[*]} != *image* || ${#programs[@]} = 1 ]] || image_index > /dev/null
 
 mkdir -p "$out"
 # Earlier results go too, so that all files come from the same build.
-rm -f "$out"/millrace{-*-linux-*.tar.gz,-*-image*.tar,-server-*.tgz,_*.deb,_server-*.whl}
+rm -f "$out"/millrace{-*-linux-*.tar.gz,-*-image*.tar,-{server,client}-*.tgz,_*.deb,_{server,client}-*.whl}
 mv "$work"/out/* "$out"
 cd "$out"
 sha256sum millrace[-_]* > SHA256SUMS

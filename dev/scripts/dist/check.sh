@@ -6,6 +6,7 @@
 #   tarball   unpacked under a prefix
 #   wheel     installed by pip in a new venv, and run by uvx; its fixture under pytest
 #   npm       installed in a new project; start() under Vitest
+#   client    both millrace-client packages installed; the agent example's tests, and a TypeScript worker
 #   deb       lintian; installed, upgraded, removed and purged under systemd. Needs root, and cgroup v1 or SKIP_CGROUP_V1=1
 #   image     run by runc without privileges, as `lite`, also on an S3 server. Needs root
 #   compose   the image and both Compose files, run by Podman. Needs root, and Compose 2 or later
@@ -17,9 +18,9 @@ source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
 [ $# -ge 1 ] || usage
 dist=$(realpath -m "$1") parts=("${@:2}")
-[ ${#parts[@]} -gt 0 ] || parts=(tarball wheel npm deb image compose cargo)
+[ ${#parts[@]} -gt 0 ] || parts=(tarball wheel npm client deb image compose cargo)
 for part in "${parts[@]}"; do
-  [[ $part =~ ^(tarball|wheel|npm|deb|image|compose|cargo|arm)$ ]] || usage
+  [[ $part =~ ^(tarball|wheel|npm|client|deb|image|compose|cargo|arm)$ ]] || usage
   [[ $EUID = 0 || ! $part =~ ^(deb|image|compose)$ ]] || die "checking \"$part\" needs root"
 done
 if [ "${parts[*]}" != cargo ]; then

@@ -16,7 +16,7 @@ licenses() {
   "$repo/dev/scripts/dist/licenses.py" > "$1/THIRD-PARTY-LICENSES"
 }
 
-python_packages=(auditwheel==6.8.2 wheel==0.48.0 uv==0.13.15)
+python_packages=(auditwheel==6.8.2 flit_core==4.2.0 wheel==0.48.0 uv==0.13.15)
 python_tools="$cache/dist-tools-$(echo "${python_packages[*]}" | sha256sum | cut -c 1-12)"
 
 install_python_tools() {
@@ -64,8 +64,12 @@ npm_code() {
   "$repo/dev/scripts/node.sh" tsc --project "$repo/deploy/npm" --outDir "$1/lib" >&2
   chmod +x "$1/lib/cli.js"
   install -m 644 "$repo/deploy/npm/README.md" "$1"
-  # npm accepts a package from a workflow only if the package names that workflow's repository.
+  npm_manifest "$repo/deploy/npm" "$2" > "$1/package.json"
+}
+
+# npm_manifest SOURCE_DIR VERSION. npm accepts a package from a workflow only if it names that workflow's repository.
+npm_manifest() {
   jq --arg version "$2" '{name, $version} + . + if env.GITHUB_REPOSITORY then
     {repository: {type: "git", url: "git+\(env.GITHUB_SERVER_URL)/\(env.GITHUB_REPOSITORY).git"}} else {} end' \
-    "$repo/deploy/npm/package.json" > "$1/package.json"
+    "$1/package.json"
 }

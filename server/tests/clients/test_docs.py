@@ -37,6 +37,7 @@ from urllib.request import Request, urlopen
 
 ROOT = Path(__file__).resolve().parents[3]
 MILLRACE = Path(os.environ["MILLRACE_BIN"])
+README = (ROOT / "README.md").read_text()
 HANG_SECONDS = 120
 
 FENCE = re.compile(
@@ -97,6 +98,8 @@ def environment(home: Path) -> dict[str, str]:
     return {
         "PATH": f"{home}/bin:{os.environ['PATH']}",
         "HOME": str(home),
+        "PYTHONPATH": str(ROOT / "packages/python"),
+        "PYTHONDONTWRITEBYTECODE": "1",
         "AWS_ACCESS_KEY_ID": "example",
         "AWS_SECRET_ACCESS_KEY": "example",
         "AWS_ENDPOINT_URL": "http://127.0.0.1:1",
@@ -154,7 +157,7 @@ def script(examples: list[Block], home: Path, port: str) -> str:
     """Writes the examples to files and returns a shell script that runs them, with results in LINE.* files."""
     (home / "bin").mkdir()
     (home / "bin/millrace").symlink_to(MILLRACE)
-    (home / "node_modules").symlink_to(Path(sys.prefix) / "node_modules")
+    (home / "node_modules").symlink_to(os.environ["NODE_MODULES"])
     (home / "localhost.mjs").write_text(LOCALHOST_JS)
     lines = [PRELUDE]
     for block in examples:
@@ -273,13 +276,19 @@ class DocsTest(unittest.TestCase):
         pages = ["README.md", "docs/start/quickstart.md", "docs/reference/http-api.md"]
         run_examples("\n".join((ROOT / page).read_text() for page in pages))
 
+    def test_readme_agent_answers(self) -> None:
+        _, follow, agent, commands, *_ = (block.code for block in blocks(README))
+        setup = f"{follow}cat > agent.py <<'EOF'\n{agent}EOF\nPATH={shlex.quote(sys.prefix)}/bin:$PATH\n"
+        output = '"You"\n"said:"\n"hello"\n'
+        run_examples(f"```sh\n{setup}```\n```sh\n{commands}wait $!\n```\n<!-- output -->\n```text\n{output}```")
+
     def test_readme_works_in_two_terminals(self) -> None:
         """In a private network, so that the ports are the README's own."""
         isolated = ["unshare", "--map-root-user", "--net", "--pid", "--kill-child"]
         if subprocess.run([*isolated, "ip", "link"], check=False, capture_output=True).returncode:
             self.skipTest("needs user namespaces and iproute2")
         s3_server = Path(subprocess.check_output([ROOT / "dev/scripts/s3-server.sh", "path"], text=True).strip())
-        _, follow, _, bucket, cluster, failover = (block.code for block in blocks((ROOT / "README.md").read_text()))
+        _, follow, _, _, bucket, cluster, failover = (block.code for block in blocks(README))
         # The S3 server names sockets in /tmp after its port, which must therefore be unique even in this network.
         bucket = bucket.replace("8333", str(28000 + os.getpid() % 1000 * 4))
         steps = """ip link set lo up
@@ -304,7 +313,7 @@ class DocsTest(unittest.TestCase):
         self.assertEqual((ran.returncode, records), (0, expected), ran.stderr.decode())
 
     def test_programs_store_their_records_again_on_a_second_run(self) -> None:
-        pages = [*sorted((ROOT / "docs/start").glob("*.md")), ROOT / "docs/guides/resumable-ai-responses.md"]
+        pages = sorted((ROOT / "docs/start").glob("*.md"))
         text = "\n".join(page.read_text() for page in pages)
         programs = [block for block in blocks(text) if block.runnable and block.language != "sh"]
         with node("") as (home, env):

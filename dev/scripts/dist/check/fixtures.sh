@@ -29,11 +29,18 @@ run_pytest() {
   PYTHONPATH=$work/target:$site "$1" -m pytest --quiet test_*.py | sed -E 's/^[0-9]+ (passed|failed)/test result: &/'
 }
 
-# Tests the package in ./node_modules, and its type declarations.
+# Tests the packages in ./node_modules, and their type declarations.
 run_vitest() {
   examples ts > guide.test.mts
   cp "$repo/deploy/npm/tests/start.test.ts" start.test.mts
-  ln -s "$sdks"/node_modules/{vitest,@s2-dev} "$repo/dev/node_modules/@types" node_modules
+  [ ! -d node_modules/millrace-client ] || cp "$repo/packages/typescript/tests/agent.test.ts" agent.test.mts
+  ln -s "$sdks"/node_modules/{vitest,@s2-dev,ai} "$repo/dev/node_modules/@types" node_modules
   "$repo/dev/scripts/node.sh" tsc --noEmit --strict --skipLibCheck --module nodenext --target es2022 --types node ./*.mts
   node node_modules/vitest/vitest.mjs run --no-cache --testTimeout 120000 | sed 's/^ *Tests  /test result: /'
+}
+
+# run_agent_tests PYTHON: runs the tests of the agent example, which need millrace-server and millrace-client.
+run_agent_tests() {
+  cp -r "$repo/examples/agent" agent
+  (cd agent && PYTHONPATH=$work/target:$site "$1" -m pytest --quiet) | sed -E 's/^[0-9]+ (passed|failed)/test result: &/'
 }

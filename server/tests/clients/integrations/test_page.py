@@ -28,7 +28,8 @@ class PageTest(unittest.TestCase):
 
 
 def load_tests(_loader, suite, _pattern):
-    for section in PAGE.split("\n## "):
+    setup, *sections = PAGE.split("\n## ")
+    for section in sections:
         if any(block.runnable for block in blocks(section)):
-            suite.addTest(case(section.partition("\n")[0], partial(run_examples, section)))
+            suite.addTest(case(section.partition("\n")[0], partial(run_examples, f"{setup}\n{section}")))
     return suite

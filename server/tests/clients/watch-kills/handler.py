@@ -1,21 +1,20 @@
-"""A worker of main.ts: the Python example, with a handler that logs every record. handler.ts is the same."""
+"""A worker of main.ts, with a handler that logs every record. handler.ts is the same."""
 
+import asyncio
 import os
 import sys
-from threading import Thread
 
-from worker import Job, Queue
+from millrace_client import Client, Job
 
-url, basin, results, lease_secs, concurrency = sys.argv[1:]
+urls, basin, results, lease_secs, concurrency = sys.argv[1:]
 log = os.open(results, os.O_WRONLY | os.O_APPEND)
 
 
-def handle(job: Job) -> None:
-    if job["stream"].startswith("s/failing/"):
+async def handle(job: Job) -> None:
+    if job.stream.startswith("s/failing/"):
         raise RuntimeError("always")
-    os.write(log, "".join(f"{job['stream']} {record['body']}\n" for record in job["records"]).encode())
+    os.write(log, "".join(f"{job.stream} {record.body.decode()}\n" for record in job.records).encode())
 
 
-for _ in range(int(concurrency)):
-    Thread(target=Queue(url, basin, "jobs", lease_secs=int(lease_secs)).work, args=[handle]).start()
-print("listening", url, flush=True)
+print("listening", urls, flush=True)
+asyncio.run(Client(basin, urls).work("jobs", handle, concurrency=int(concurrency), lease_secs=int(lease_secs)))

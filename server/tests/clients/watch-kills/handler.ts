@@ -1,17 +1,16 @@
-// A worker of main.ts: the TypeScript example, with a handler that logs every record. handler.py is the same.
+// A worker of main.ts, with a handler that logs every record. handler.py is the same.
 
 import { openSync, writeSync } from "node:fs";
-import { type Job, work } from "../../../../examples/queue/worker.mts";
+import { Client, type Job } from "../../../../packages/typescript/src/index.ts";
 
-const [url = "", basin = "", results = "", leaseSecs, concurrency] = process.argv.slice(2);
+const [endpoints, basin = "", results = "", leaseSecs, concurrency] = process.argv.slice(2);
 const log = openSync(results, "a");
 
 async function handle({ stream, records }: Job): Promise<void> {
   if (stream.startsWith("s/failing/")) throw new Error("always");
-  writeSync(log, records.map(({ body }) => `${stream} ${body}\n`).join(""));
+  writeSync(log, records.map(({ body }) => `${stream} ${Buffer.from(body)}\n`).join(""));
 }
 
-for (let count = 0; count < Number(concurrency); count++) {
-  work({ url, basin, name: "jobs", leaseSecs: Number(leaseSecs) }, handle);
-}
-console.log("listening", url);
+console.log("listening", endpoints);
+const options = { concurrency: Number(concurrency), leaseSecs: Number(leaseSecs) };
+await new Client(basin, { endpoints }).work("jobs", handle, options);

@@ -1,4 +1,4 @@
-// Four workers of examples/queue handle every record in order, while they and the three nodes are killed and suspended.
+// Four workers of the Python and TypeScript packages handle every record in order, while they and the three nodes are killed and suspended.
 //
 //   make watch-kills ARGS="--streams 100000 --writers 1000 --kills 20"
 //
@@ -10,10 +10,10 @@ import { openSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
-import { followWatch } from "../../../../examples/chat/public/watch.js";
 import { Cell } from "../../browser/support/cell.js";
 import { ServerProcess } from "../../browser/support/process.js";
 import { Alarms } from "./alarms.ts";
+import { followWatch } from "./watch.js";
 import { append, BASIN, recordBody } from "./writer.ts";
 
 /** Long enough for a failover and a flush, so that no stream expires unread. */
@@ -65,13 +65,13 @@ async function start(): Promise<void> {
     onState: ({ stream, tail }) => reported.set(stream, Math.max(tail, reported.get(stream) ?? 0)),
     onStatus: () => {},
   });
-  const env = { PYTHONPATH: join(import.meta.dirname, "../../../../examples/queue"), PYTHONDONTWRITEBYTECODE: "1" };
+  const env = { PYTHONPATH: join(import.meta.dirname, "../../../../packages/python"), PYTHONDONTWRITEBYTECODE: "1" };
   for (let index = 0; index < 4; index++) {
     const [program, file] =
       index % 2 ? [process.env.PYTHON ?? "python3", "handler.py"] : [process.execPath, "handler.ts"];
     const args = [
       join(import.meta.dirname, file),
-      cell.nodes[index % 3]?.url,
+      cell.nodes.map(({ url }) => url).join(),
       BASIN,
       results,
       LEASE_SECONDS,

@@ -1,0 +1,69 @@
+// A transport for the AI SDK's `useChat`, which reads each answer with `follow`. It needs no import from that SDK.
+
+import { MillraceError } from "./errors.ts";
+import { follow } from "./follow.ts";
+import type { Json } from "./response.ts";
+
+export type ChatTransportOptions = {
+  /** The route that takes a message. Default: /api/chat. */
+  api?: string | undefined;
+  /** For the requests to your backend, for example to add a header. */
+  fetch?: typeof fetch | undefined;
+};
+
+type ChatRequest = {
+  chatId: string;
+  abortSignal?: AbortSignal | undefined;
+  headers?: HeadersInit | undefined;
+  body?: object | undefined;
+};
+
+export type ChatTransport = {
+  sendMessages(
+    request: ChatRequest & { messages: unknown[]; trigger: string; messageId: string | undefined },
+  ): Promise<ReadableStream<Json>>;
+  reconnectToStream(request: ChatRequest): Promise<ReadableStream<Json> | null>;
+};
+
+/**
+ * `POST API` gets the body that the AI SDK usually sends, and `GET API/CHAT_ID/stream` asks for the answer in progress.
+ * Both respond with `{"link": ROUTE}`, or the second with 204. `GET ROUTE` gives a new link to the answer's stream.
+ */
+export function chatTransport({ api = "/api/chat", fetch: send }: ChatTransportOptions = {}): ChatTransport {
+  const call: typeof fetch = (url, init) => (send ?? fetch)(url, { cache: "no-store", ...init });
+
+  async function answerOf(response: Response, { abortSignal, headers }: ChatRequest): Promise<ReadableStream<Json>> {
+    if (!response.ok) throw new Error((await response.text()) || `the chat's route responded with ${response.status}`);
+    const route = (await response.json().catch(() => undefined))?.link;
+    if (typeof route !== "string") {
+      throw new MillraceError(`the chat's route must respond with {"link": "/a/route/that/gives/links"}`, "no_link");
+    }
+    const url = response.url ? new URL(route, response.url) : route;
+    const canceled = new AbortController();
+    const signal = abortSignal ? AbortSignal.any([abortSignal, canceled.signal]) : canceled.signal;
+    const chunks = follow((signal) => call(url, { signal, headers: headers ?? {} }), { signal });
+    return new ReadableStream({
+      async pull(controller) {
+        const { done, value } = await chunks.next();
+        if (done) controller.close();
+        else controller.enqueue(value);
+      },
+      cancel: (reason) => canceled.abort(reason),
+    });
+  }
+
+  return {
+    async sendMessages(request) {
+      const { chatId: id, messages, trigger, messageId, abortSignal: signal = null } = request;
+      const headers = new Headers(request.headers);
+      headers.set("content-type", "application/json");
+      const body = JSON.stringify({ ...request.body, id, messages, trigger, messageId });
+      return answerOf(await call(api, { method: "POST", headers, body, signal }), request);
+    },
+    async reconnectToStream(request) {
+      const init = { headers: request.headers ?? {}, signal: request.abortSignal ?? null };
+      const response = await call(`${api}/${encodeURIComponent(request.chatId)}/stream`, init);
+      return response.status === 204 ? null : answerOf(response, request);
+    },
+  };
+}

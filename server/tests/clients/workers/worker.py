@@ -1,0 +1,99 @@
+"""The Python worker of scenarios.js, which describes the records that its handler obeys. CALLS=1 serves calls.js."""
+
+import asyncio
+import json
+import os
+import re
+import sys
+import time
+
+from millrace_client import Client, Retry
+
+env = os.environ
+client = Client.from_env(env["BASIN"], timeout=float(env.get("CALL_TIMEOUT", 60)))
+
+
+async def write(job, verb, count):
+    async with job.writer("out") as out:
+        for number in range(len(out.values), count):
+            if verb == "burst":
+                out.write([number, 'é😀"' * 700 + "\ud83d"])
+            elif verb == "step":
+                while len(await client.read("steps")) <= number:
+                    await asyncio.sleep(0.02)
+                await out.write(number)
+                await out.flush()
+            else:
+                await out.write(number)
+                await asyncio.sleep(0.005)
+        await out.close()
+        print("closed")
+
+
+async def handle(job):
+    print("start", job.stream, job.attempt)
+    for actions in job.values:
+        for action in actions[min(job.attempt, len(actions)) - 1].split(", "):
+            verb, _, text = action.partition(" ")
+            number = int(text or 0)
+            if verb == "fail":
+                raise ValueError("private " + "😀" * 300 + "\ud83d")
+            elif verb == "hang":
+                try:
+                    await asyncio.Event().wait()
+                except asyncio.CancelledError:
+                    return  # This must not count as success.
+            elif verb == "sleep":
+                await asyncio.sleep(number)
+            elif verb == "block":
+                time.sleep(number)
+            elif verb == "alarm":
+                assert not job.reached(job.now + number * 1000)
+            elif verb == "bad-alarm":
+                job.alarm(time.time())
+            elif verb == "retry":
+                raise Retry(number)
+            elif verb in ("write", "burst", "step"):
+                await write(job, verb, number)
+    print("done", job.stream, job.attempt)
+
+
+async def generator(job):
+    yield
+
+
+async def without_argument():
+    pass
+
+
+async def returns_generator(job):
+    return generator(job)
+
+
+async def returns_coroutine(job):
+    return handle(job)
+
+
+async def serve_calls():
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        name, arguments, options = json.loads(line)
+        snake = {re.sub("[A-Z]", lambda it: f"_{it[0].lower()}", key): value for key, value in options.items()}
+        call = getattr(client, re.sub("[A-Z]", lambda it: f"_{it[0].lower()}", name))
+        try:
+            if name == "follow":
+                result = 0
+                async for value in call(*arguments):
+                    print("value", json.dumps(value))
+            else:
+                result = await call(*arguments, **snake)
+            print("result", json.dumps({"value": result}))
+        except Exception as error:
+            print("result", json.dumps({"error": f"{type(error).__name__}: {error}"}))
+
+
+if "CALLS" in env:
+    asyncio.run(serve_calls())
+else:
+    handlers = {"plain": lambda job: print("done"), **globals()}
+    options = {"concurrency": 2, "lease_secs": int(env["LEASE"]), "timeout": int(env["TIMEOUT"])}
+    asyncio.run(client.work("jobs", handlers[env.get("HANDLER", "handle")], **options | eval(env.get("OPTIONS", "{}"))))
