@@ -1,5 +1,7 @@
 """The names of streams. Everything that belongs to a user has one prefix."""
 
+BASIN = "agent-example"
+
 
 def home(user: str) -> str:
     return f"users/{user}/"

@@ -52,7 +52,7 @@ def create_app(streams: Client) -> FastAPI:
     async def list_chats(user: User) -> list[dict[str, Any]]:
         logs = await streams.recent(f"{names.home(user)}chats/", limit=20)
         return [
-            {"chat": FilePath(log).stem, "title": first["text"]}
+            {"chat": FilePath(log).stem, "title": first.get("text", "")}
             for log in logs
             for first in await streams.read(log, first=1, missing_ok=True)
         ]
@@ -72,4 +72,4 @@ def create_app(streams: Client) -> FastAPI:
 
 
 if __name__ == "__main__":
-    uvicorn.run(create_app(Client.from_env("agents")), port=3000)
+    uvicorn.run(create_app(Client.from_env(names.BASIN)), port=3000)

@@ -66,4 +66,4 @@ async def work(streams: Client, lease_secs: int = 30) -> None:
 
 if __name__ == "__main__":
     with suppress(KeyboardInterrupt):
-        asyncio.run(work(Client.from_env("agents")))
+        asyncio.run(work(Client.from_env(names.BASIN)))

@@ -45,7 +45,7 @@ pub struct DevArgs {
 
     /// Number of nodes to run on this machine, as separate processes on consecutive HTTP ports
     ///
-    /// From 1 to 9. A cluster of three nodes tolerates the loss of one.
+    /// From 1 to 9. A cluster of three nodes tolerates the loss of one. Each node also uses its HTTP port plus 1000.
     #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "init_file",
           value_parser = clap::value_parser!(u16).range(1..=dev_cluster::NODES_MAX))]
     nodes: u16,

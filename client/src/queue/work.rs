@@ -12,7 +12,7 @@ use millrace_api::limits::{LEASE_DEFAULT, LEASE_MAX};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERROR, Worker};
+use super::worker::{self, Ack, HeldLease, KeyFailures, LeaseRequest, Worker};
 use super::{ClaimOptions, Job, Queue};
 use crate::Error;
 use crate::retry::Backoff;
@@ -100,7 +100,7 @@ impl Queue {
     /// ```
     ///
     /// # Errors
-    /// One that no retry can cure, such as a deleted queue, a revoked token or a missing encryption key. Others
+    /// One that no retry can cure, such as a deleted queue, a revoked token or a missing or wrong encryption key. Others
     /// are logged and retried for ever.
     pub async fn work<F, E>(&self, options: WorkOptions, handler: impl Fn(Job) -> F) -> Result<(), Error>
     where
@@ -123,12 +123,13 @@ impl Queue {
         E: Display,
     {
         let (queue, stop, handler) = (self, stop.shared(), &handler);
-        let wanted_lease = &Mutex::new(options.lease);
+        let (wanted_lease, key_failures) = (&Mutex::new(options.lease), &KeyFailures::default());
         let slots = (0..options.concurrency).map(|_| {
             let slot = Slot {
                 queue,
                 options,
                 stop: stop.clone(),
+                key_failures,
                 wanted_lease,
                 lease: Mutex::new(options.lease),
             };
@@ -167,6 +168,7 @@ struct Slot<'a, S> {
     queue: &'a Queue,
     options: WorkOptions,
     stop: S,
+    key_failures: &'a KeyFailures,
     /// For the next claim of any slot.
     wanted_lease: &'a Mutex<Duration>,
     /// Of this slot's latest claim.
@@ -190,6 +192,7 @@ impl<S: Future<Output = ()> + Clone> Slot<'_, S> {
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
+        self.key_failures.note_job();
         let options = self.options;
         let (stream, lease, next) = (job.stream.clone(), job.lease.clone(), job.next);
         let requests = job.requests.clone();
@@ -264,11 +267,16 @@ impl<S: Future<Output = ()> + Clone> Worker for Slot<'_, S> {
     }
 
     async fn claim(&self) -> Result<Option<Job>, Error> {
-        self.queue.claim(self.begin_claim()).await.inspect_err(|error| {
-            if is_temporary(error) {
-                tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
-            }
-        })
+        let error = match self.queue.claim(self.begin_claim()).await {
+            Ok(job) => return Ok(job),
+            Err(error) => error,
+        };
+        let is_one_stream = error.code() == Some(KeyFailures::CODE.as_str())
+            && self.key_failures.tolerates(error.to_string());
+        if is_one_stream || error.retryable() {
+            tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
+        }
+        if is_one_stream { Ok(None) } else { Err(error) }
     }
 
     async fn ack_and_claim(&self, lease: &str, ack: Ack) -> Result<Option<Job>, Error> {
@@ -296,14 +304,10 @@ impl<S: Future<Output = ()> + Clone> Worker for Slot<'_, S> {
     }
 
     fn pause(backoff: &mut Backoff, error: &Error) -> Option<Duration> {
-        is_temporary(error).then(|| backoff.next(error))
+        error.retryable().then(|| backoff.next(error))
     }
 
     fn describe(error: Error) -> String {
         error.to_string()
     }
-}
-
-fn is_temporary(error: &Error) -> bool {
-    error.retryable() || error.code() == Some(STREAM_ERROR.as_str())
 }

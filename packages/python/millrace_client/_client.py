@@ -5,6 +5,7 @@ import json
 import math
 import os
 import secrets
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Self
@@ -43,6 +44,8 @@ class Client:
         if isinstance(endpoints, str):
             endpoints = endpoints.replace(",", " ").split()
         self._http = Http(endpoints, basin, token, encryption_key, timeout)
+        # The unused producers, each with its last epoch. By process ID, because a fork must not share them.
+        self._producers: dict[int, list[tuple[str, int]]] = {}
 
     @classmethod
     def from_env(cls, basin: str, *, timeout: float = 60) -> Self:
@@ -68,7 +71,7 @@ class Client:
             if error.reason != "stream_differs":
                 raise
             # The protocol counts being closed as a difference.
-            state = await self._http.request("GET", f"{path}?offset=now")
+            state = await self._http.probe(name)
             if state.body != [] or "stream-closed" not in state.headers:
                 raise
 
@@ -88,7 +91,7 @@ class Client:
     async def append(self, name: str, value: Any, *, key: str | None = None) -> None:
         """Stores a value durably. Of the appends with one `key`, only the first is stored.
 
-        A stream remembers the keys of its last 1,024 appends.
+        A stream remembers its last 1,024 keys.
         """
         await self._post(name, [value], key, {})
 
@@ -98,9 +101,24 @@ class Client:
             await self._post(name, list(last) or None, None, {"stream-closed": "true"})
 
     async def _post(self, name: str, values: list[Any] | None, key: str | None, headers: dict[str, str]) -> None:
-        producer = secrets.token_urlsafe(16) if key is None else quote(key, safe="/")
-        headers |= {"producer-id": producer, "producer-epoch": "0", "producer-seq": "0"}
-        await self._http.request("POST", self._http.durable(name), values, headers=headers)
+        async def post(producer: str, epoch: int) -> None:
+            numbers = {"producer-id": producer, "producer-epoch": str(epoch), "producer-seq": "0"}
+            await self._http.request("POST", self._http.durable(name), values, headers=headers | numbers)
+
+        if key is not None:
+            return await post(quote(key, safe="/"), 0)
+        # A new producer for each append would push the others out of the stream's memory, so they are reused.
+        unused = self._producers.setdefault(os.getpid(), [])
+        try:
+            producer, epoch = unused.pop()
+        except IndexError:
+            producer, epoch = secrets.token_urlsafe(16), 0
+        # Even the copies of a virtual machine's snapshot then use different epochs.
+        epoch = max(epoch + 1, time.time_ns() // 1000)
+        try:
+            await post(producer, epoch)
+        finally:
+            unused.append((producer, epoch))
 
     def writer(self, name: str) -> AbstractAsyncContextManager[Writer]:
         """Takes an existing stream over from any earlier writer, for an `async with` block.
@@ -119,6 +137,7 @@ class Client:
         if count is not None:
             positive("first or last", count, kind=int)
         try:
+            await self._http.probe(name)
             end = (await tail_of(self._http, name))["seq_num"]
             # Commands take positions too, so a range may hold fewer values.
             window = (count or end) + COMMANDS_EXPECTED
@@ -152,12 +171,16 @@ class Client:
     async def link(self, name: str, *, expires_in_secs: int = 3600, base_url: str | None = None) -> str:
         """A URL at which a browser can follow this stream without a token.
 
-        It names the node that has answered. If browsers reach Millrace at another address, pass that as `base_url`.
+        It names a node that works. If browsers reach Millrace at another address, pass that as `base_url`.
         """
-        reply = await self._http.request(
-            "POST", self._http.s2(name, "/read-links"), {"expires_in_secs": expires_in_secs}
-        )
-        return f"{reply.endpoint if base_url is None else base_url.rstrip('/')}{reply.body['durable_path']}"
+        body = {"expires_in_secs": expires_in_secs}
+        reply = await self._http.request("POST", self._http.s2(name, "/read-links"), body)
+        base_url = reply.endpoint if base_url is None else base_url
+        if base_url == reply.endpoint and len(self._http.endpoints) > 1:
+            # A node that is cut off from the others still signs links.
+            with suppress(Gone):
+                base_url = (await self._http.probe(name)).endpoint
+        return f"{base_url.rstrip('/')}{reply.body['durable_path']}"
 
     async def recent(self, prefix: str, *, limit: int = 20) -> list[str]:
         """The names with this prefix, by their last append, newest first. It lists all of them to find out."""
@@ -211,6 +234,7 @@ class Client:
         timeout: float = 3600,
         lease_secs: int = 30,
         label: str | None = None,
+        stop: asyncio.Event | None = None,
     ) -> None:
         """Calls `handler` for the queue's jobs, `concurrency` streams at a time.
 
@@ -218,7 +242,7 @@ class Client:
         seconds, or if its lease may be lost. A dead worker's streams wait for up to `lease_secs`. `label` names this
         worker in `millrace show`.
 
-        At SIGTERM, handlers get 25 seconds to finish, and then this returns. Canceling it hands the jobs back at once.
-        It waits out any outage, and raises what no retry can cure, such as a revoked token.
+        At SIGTERM or when `stop` is set, handlers get 25 seconds to finish, and then this returns. Canceling it hands
+        the jobs back at once. It waits out any outage, and raises what no retry can cure.
         """
-        await work(self._http, queue, handler, Options(concurrency, timeout, lease_secs, label))
+        await work(self._http, queue, handler, Options(concurrency, timeout, lease_secs, label), stop)

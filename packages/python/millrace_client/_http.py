@@ -21,6 +21,7 @@ log = logging.getLogger("millrace_client")
 # A node that hangs must leave time to try another. The limit doubles after a timeout, since it may only be slow.
 ATTEMPT_SECS = 3.0
 IDLE_CONNECTIONS_MAX = 256
+NOT_JSON = "it is not a JSON stream; make it with create()"
 CONDITIONS = ("seq_num_mismatch", "fencing_token_mismatch", "tail")
 
 
@@ -67,6 +68,8 @@ def interpret(response: httpx.Response, is_durable: bool, what: str) -> Any:
         is_empty = not response.content
         if is_durable and "stream-next-offset" in headers and (is_empty or isinstance(body, list)):
             return body
+        if "stream-next-offset" in headers and "json" not in headers.get("content-type", ""):
+            raise MillraceError(f"{what}: {NOT_JSON}", "invalid")
         if not is_durable and (status in (202, 204) if is_empty else isinstance(body, dict)):
             return body
     fields = body if isinstance(body, dict) else {}
@@ -89,6 +92,8 @@ class Http:
         self, endpoints: Sequence[str], basin: str, token: str | None, encryption_key: str | None, timeout: float
     ) -> None:
         self.endpoints = [it.rstrip("/") for it in endpoints]
+        if any("@" in it for it in self.endpoints):
+            raise ValueError("an endpoint must not have a user name or password, which links would reveal; use a token")
         if not self.endpoints or not all(re.match(r"https?://[^/\s]", it) for it in self.endpoints):
             raise ValueError(f"endpoints must be URLs such as http://127.0.0.1:8080 (got {endpoints!r})")
         positive("timeout", timeout)
@@ -102,6 +107,8 @@ class Http:
                     raise ValueError(f"the value for {name} must be printable ASCII")
                 self._headers[name] = value.strip()
         self._tls = httpx.create_ssl_context()
+        # httpx would send even these to the proxy in HTTP_PROXY.
+        self._is_local = all(httpx.URL(it).host in ("127.0.0.1", "::1", "localhost") for it in self.endpoints)
         self._current = 0
         # One client for each connection, because the time that httpx's pool takes grows with the square of its size.
         self._idle: dict[asyncio.AbstractEventLoop, deque[httpx.AsyncClient]] = {}
@@ -111,6 +118,10 @@ class Http:
 
     def s2(self, name: str, action: str = "") -> str:
         return f"/v1/streams/{segment(name)}{action}"
+
+    async def probe(self, name: str) -> Reply:
+        """Reads nothing from the stream's end. Unlike a request of S2's API, this never creates the stream."""
+        return await self.request("GET", f"{self.durable(name)}?offset=now")
 
     async def request(
         self,
@@ -156,7 +167,9 @@ class Http:
         self, method: str, url: str, content: bytes, headers: Mapping[str, str], limit: float, wait: float
     ) -> httpx.Response:
         idle = self._idle_clients()
-        client = idle.pop() if idle else httpx.AsyncClient(headers=self._headers, verify=self._tls)
+        if not idle:
+            idle.append(httpx.AsyncClient(headers=self._headers, verify=self._tls, trust_env=not self._is_local))
+        client = idle.pop()
         try:
             timeout = httpx.Timeout(limit, read=limit + wait)
             return await client.request(method, url, content=content, headers=headers, timeout=timeout)

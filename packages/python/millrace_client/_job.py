@@ -74,6 +74,8 @@ class Job:
 
     def reached(self, time: float) -> bool:
         """Whether `time` had come at the claim. If not, it sets the alarm."""
+        if time < 10**12:
+            raise ValueError(f"a time must be in milliseconds since 1970, not in seconds (got {time})")
         if time > self.now:
             self.alarm(time)
         return time <= self.now

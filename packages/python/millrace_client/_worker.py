@@ -4,19 +4,18 @@ import asyncio
 import contextvars
 import inspect
 import math
-import signal
 import threading
-from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from time import monotonic
-from types import FrameType
 from typing import Any
 
 from ._errors import MillraceError, Retry
 from ._http import Http, log, positive
 from ._job import Job
+from ._sigterm import at_sigterm
 
 Handler = Callable[[Job], Awaitable[object]]
 
@@ -30,6 +29,9 @@ STOP_GRACE_SECS = 25
 LAST_REPORT_SECS = 3
 # Even an expired lease is valid until a claim has ended it.
 REPORT_SECS = 300
+# If so many streams fail with these codes before any job succeeds, the worker's key or token is to blame.
+REFUSAL_CODES = ("decryption_failed", "permission_denied")
+REFUSED_STREAMS_MAX = 3
 
 
 class WrongHandler(TypeError):
@@ -61,54 +63,33 @@ def check_handler(handler: Handler) -> None:
         raise WrongHandler(f"the handler must take one argument, the job: {error}") from None
 
 
-_stops: set[Callable[[], None]] = set()
-_earlier_handler: Any = None
-
-
-def _on_sigterm(number: int, frame: FrameType | None) -> None:
-    for stop in list(_stops):
-        stop()
-    if callable(_earlier_handler):
-        _earlier_handler(number, frame)
-
-
-@contextmanager
-def at_sigterm(stop: Callable[[], None]) -> Iterator[None]:
-    """Serves any number of workers, and keeps calling the handler of a web server that runs beside them."""
-    global _earlier_handler
-    is_main = threading.current_thread() is threading.main_thread()
-    if is_main and not _stops and signal.getsignal(signal.SIGTERM) is not _on_sigterm:
-        _earlier_handler = signal.signal(signal.SIGTERM, _on_sigterm)
-    _stops.add(stop)
-    try:
-        yield
-    finally:
-        _stops.remove(stop)
-        if is_main and not _stops and signal.getsignal(signal.SIGTERM) is _on_sigterm:
-            signal.signal(signal.SIGTERM, _earlier_handler or signal.SIG_DFL)
-
-
-async def work(http: Http, queue: str, handler: Handler, options: Options) -> None:
+async def work(http: Http, queue: str, handler: Handler, options: Options, stop: asyncio.Event | None) -> None:
     check_handler(handler)
-    worker, loop = Worker(http, queue, handler, options), asyncio.new_event_loop()
+    worker, loop, ended = Worker(http, queue, handler, options), asyncio.new_event_loop(), Future[None]()
 
     def run() -> None:
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            runner.run(worker.run())
+        try:
+            with asyncio.Runner(loop_factory=lambda: loop) as runner:
+                runner.run(worker.run())
+            ended.set_result(None)
+        except Exception as error:
+            ended.set_exception(error)
 
-    def stop(event: asyncio.Event) -> None:
+    def notify(event: asyncio.Event) -> None:
         with suppress(RuntimeError):  # The loop has ended.
             loop.call_soon_threadsafe(event.set)
 
-    thread = ThreadPoolExecutor(1, "millrace worker")
-    running = asyncio.get_running_loop().run_in_executor(thread, contextvars.copy_context().run, run)
-    thread.shutdown(wait=False)
-    with at_sigterm(lambda: stop(worker.stopping)):
+    # A daemon, so that the process can exit even if nothing cancels this call.
+    threading.Thread(target=contextvars.copy_context().run, args=[run], name="millrace worker", daemon=True).start()
+    running, stopped = asyncio.wrap_future(ended), asyncio.create_task((stop or asyncio.Event()).wait())
+    stopped.add_done_callback(lambda _: notify(worker.stopping))
+    with at_sigterm(lambda: notify(worker.stopping)):
         try:
             await asyncio.shield(running)
         finally:
-            stop(worker.stopping)
-            stop(worker.aborting)
+            stopped.cancel()
+            notify(worker.stopping)
+            notify(worker.aborting)
             await asyncio.wait([running])
 
 
@@ -121,6 +102,7 @@ class Worker:
         self.jobs: set[asyncio.Task[None]] = set()
         self.stopping, self.aborting = asyncio.Event(), asyncio.Event()
         self.error: Exception | None = None
+        self.refused_streams: set[str] | None = set()
 
     async def run(self) -> None:
         claimers = [asyncio.create_task(self.claim_jobs(it)) for it in range(min(self.options.concurrency, CLAIMS_MAX))]
@@ -143,10 +125,21 @@ class Worker:
         self.error = self.error or error
         self.stopping.set()
 
+    def count_refusal(self, stream: str, error: BaseException) -> None:
+        if self.refused_streams is not None and isinstance(error, MillraceError) and error.code in REFUSAL_CODES:
+            self.refused_streams.add(stream)
+            if len(self.refused_streams) >= REFUSED_STREAMS_MAX:
+                self.stop_with(error)
+
     async def claim_jobs(self, number: int) -> None:
         body = {"wait": CLAIM_WAIT_SECS, "lease_secs": self.options.lease_secs, "worker": self.options.label}
         while await self.slots.acquire() and not self.stopping.is_set():
             try:
+                # While a handler blocks that loop, further jobs could only time out.
+                responded = Future[None]()
+                responded.set_running_or_notify_cancel()
+                self.handlers_loop.call_soon_threadsafe(responded.set_result, None)
+                await asyncio.wrap_future(responded)
                 # The claims wait at different nodes, so that one that hangs does not idle the worker.
                 reply = await self.http.request(
                     "POST",
@@ -168,6 +161,8 @@ class Worker:
                 if not isinstance(error, MillraceError) or error.code != "decryption_failed":
                     return self.stop_with(error)
                 log.warning("%s", error)
+                # The message names the stream.
+                self.count_refusal(str(error), error)
                 await asyncio.sleep(1)
             self.slots.release()
 
@@ -230,8 +225,10 @@ class Worker:
         if isinstance(error, Retry):
             return await self.fail(job, "Retry", retry_secs=error.secs)
         if error is not None:
+            self.count_refusal(job.stream, error)
             # Not the message, which may quote a record: the server stores this text where erasure does not reach it.
             return await self.fail(job, type(error).__name__, error)
+        self.refused_streams = None
         try:
             await self.post("ack", job._lease, REPORT_SECS, next=next_seq_num, alarm_at=job._alarm_at)
         except MillraceError as refusal:

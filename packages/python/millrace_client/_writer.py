@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from ._errors import Closed, MillraceError
-from ._http import Http, encode
+from ._errors import Closed, Gone, MillraceError
+from ._http import NOT_JSON, Http, encode
 from ._records import RawRecord, command_of, records, tail_of
 
 VALUE_BYTES_MAX = (1 << 20) - 64
@@ -33,13 +33,13 @@ class Wait:
 class Writer:
     """Appends values in order. Those that arrive during one append go into the next."""
 
-    values: list[Any]
-    """What the stream held when this writer took over. Continue from here."""
     closed: bool
     """Whether the stream is known to be closed. A write then ends the writer's block."""
 
     def __init__(self, http: Http, name: str, token: str) -> None:
-        self.values, self.closed = [], False
+        self.closed = False
+        self._values: list[Any] = []
+        self._is_trimmed = False
         self._http, self._name, self._token = http, name, token
         # A header on the first value of each batch, which tells it from an equal value of another writer.
         self._mark = ["writer", secrets.token_hex(8)]
@@ -50,6 +50,13 @@ class Writer:
         self._error: Exception | None = None
         self._sender: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
+
+    @property
+    def values(self) -> list[Any]:
+        """What the stream held when this writer took over. Continue from here. Raises `Gone` if a part is removed."""
+        if self._is_trimmed:
+            raise Gone(f"the first records of stream {self._name!r} are removed, so `values` is incomplete")
+        return self._values
 
     def write(self, value: Any) -> Awaitable[None]:
         """Queues a value. It waits only while more than 1 MiB is queued."""
@@ -151,10 +158,8 @@ class Writer:
 
     async def _take_over(self, confirm: Callable[[], Awaitable[object]] | None) -> None:
         http, name = self._http, self._name
-        # Unlike an append, this never creates the stream.
-        state = await http.request("GET", http.durable(name) + "?offset=now")
-        if state.body != []:
-            raise MillraceError(f"stream {name!r} is not a JSON stream; make it with create()", "invalid")
+        if (await http.probe(name)).body != []:
+            raise MillraceError(f"stream {name!r}: {NOT_JSON}", "invalid")
         try:
             # With `match_seq_num`, this would starve while the predecessor keeps writing.
             fence = {"records": [{"headers": [["", "fence"]], "body": self._token}]}
@@ -167,8 +172,11 @@ class Writer:
             if confirm:
                 await confirm()
         if self._next > 1 or self.closed:
-            stored = records(http, name, 0, self._next)
-            self.values = [json.loads(it["body"]) async for it in stored if not command_of(it)]
+            self._is_trimmed = True
+            async for record in records(http, name, 0, self._next):
+                self._is_trimmed &= record["seq_num"] != 0
+                if not command_of(record):
+                    self._values.append(json.loads(record["body"]))
 
 
 @asynccontextmanager
@@ -186,9 +194,10 @@ async def open_writer(
                 await writer.flush()
             raise
         await writer.flush()
-    except Closed as error:
-        # A job that is retried after its answer was finished or canceled must succeed.
-        if error is not writer._error:
+    except Exception as error:
+        # A job that is retried after its answer was finished or canceled must succeed, also if it uses a TaskGroup.
+        closed = writer._error if isinstance(writer._error, Closed) else None
+        if ExceptionGroup("", [error]).split(lambda it: it is closed)[1]:
             raise
     finally:
         writer._stop(RuntimeError("the writer's block has ended"))

@@ -1,14 +1,16 @@
-// A transport for the AI SDK's `useChat`, which reads each answer with `follow`. It needs no import from that SDK.
+// For the AI SDK, without importing it: a transport for `useChat`, and a worker's side of an answer.
 
 import { MillraceError } from "./errors.ts";
-import { follow } from "./follow.ts";
+import { type FollowOptions, follow } from "./follow.ts";
 import type { Json } from "./response.ts";
+import type { Writer } from "./writer.ts";
 
 export type ChatTransportOptions = {
   /** The route that takes a message. Default: /api/chat. */
   api?: string | undefined;
   /** For the requests to your backend, for example to add a header. */
   fetch?: typeof fetch | undefined;
+  onRetry?: FollowOptions["onRetry"];
 };
 
 type ChatRequest = {
@@ -29,19 +31,22 @@ export type ChatTransport = {
  * `POST API` gets the body that the AI SDK usually sends, and `GET API/CHAT_ID/stream` asks for the answer in progress.
  * Both respond with `{"link": ROUTE}`, or the second with 204. `GET ROUTE` gives a new link to the answer's stream.
  */
-export function chatTransport({ api = "/api/chat", fetch: send }: ChatTransportOptions = {}): ChatTransport {
+export function chatTransport({ api = "/api/chat", fetch: send, onRetry }: ChatTransportOptions = {}): ChatTransport {
   const call: typeof fetch = (url, init) => (send ?? fetch)(url, { cache: "no-store", ...init });
 
   async function answerOf(response: Response, { abortSignal, headers }: ChatRequest): Promise<ReadableStream<Json>> {
     if (!response.ok) throw new Error((await response.text()) || `the chat's route responded with ${response.status}`);
     const route = (await response.json().catch(() => undefined))?.link;
-    if (typeof route !== "string") {
-      throw new MillraceError(`the chat's route must respond with {"link": "/a/route/that/gives/links"}`, "no_link");
+    if (typeof route !== "string" || route.includes("/v1/stream/")) {
+      throw new MillraceError(
+        `the chat's route must respond with {"link": ROUTE}, a route of yours that gives links`,
+        "no_link",
+      );
     }
     const url = response.url ? new URL(route, response.url) : route;
     const canceled = new AbortController();
     const signal = abortSignal ? AbortSignal.any([abortSignal, canceled.signal]) : canceled.signal;
-    const chunks = follow((signal) => call(url, { signal, headers: headers ?? {} }), { signal });
+    const chunks = follow((signal) => call(url, { signal, headers: headers ?? {} }), { signal, onRetry });
     return new ReadableStream({
       async pull(controller) {
         const { done, value } = await chunks.next();
@@ -66,4 +71,31 @@ export function chatTransport({ api = "/api/chat", fetch: send }: ChatTransportO
       return response.status === 204 ? null : answerOf(response, request);
     },
   };
+}
+
+/**
+ * In a worker, writes the rest of an answer and closes it. `generate` gets the text that earlier attempts have stored,
+ * and returns the UI message chunks that follow it. A model's error is thrown, so that the job is retried.
+ */
+export async function continueAnswer(
+  out: Writer,
+  generate: (text: string) => AsyncIterable<Json> | Promise<AsyncIterable<Json>>,
+): Promise<void> {
+  const stored = out.values;
+  if (!stored.some((it) => it.type === "finish")) {
+    // The page would show these parts as unfinished for ever.
+    const ends = new Map<string, Json>();
+    for (const { type, id } of stored) {
+      const [, kind, event] = /^(text|reasoning)-(start|end)$/.exec(type) ?? [];
+      if (event === "start") ends.set(`${kind} ${id}`, { type: `${kind}-end`, id });
+      if (event === "end") ends.delete(`${kind} ${id}`);
+    }
+    for (const end of ends.values()) await out.write(end);
+    const text = stored.map((it) => (it.type === "text-delta" ? it.delta : "")).join("");
+    for await (const chunk of await generate(text)) {
+      if (chunk.type === "error") throw new Error(`the model failed: ${chunk.errorText}`);
+      if (chunk.type !== "start" || stored.length === 0) await out.write(chunk);
+    }
+  }
+  await out.close();
 }

@@ -1,15 +1,17 @@
 import { Closed, Gone, MillraceError } from "./errors.ts";
-import { follow } from "./follow.ts";
 import { type ClientOptions, DEFAULT_ENDPOINT, encode, Http, positive, randomId } from "./http.ts";
+import { env } from "./process.ts";
 import { commandOf, records, tailOf } from "./records.ts";
 import type { Json } from "./response.ts";
-import { type Handler, nodeProcess, Worker, type WorkOptions } from "./worker.ts";
+import { type Handler, Worker, type WorkOptions } from "./worker.ts";
 import { type Writer, withWriter } from "./writer.ts";
 
 export type { ClientOptions };
 
 type Listed = { name: string; deleted_at: string | null; summary?: { tail: { timestamp: number } } };
 
+/** The server's default `long-poll-timeout`. */
+const LONG_POLL_MS = 20_000;
 const COMMANDS_EXPECTED = 8;
 const DELETIONS_AT_ONCE = 32;
 const DELETION_PASSES = 5;
@@ -19,19 +21,26 @@ const ignore = (kind: typeof MillraceError) => (error: unknown) => {
   return undefined;
 };
 
+/** The same as in the Python package. */
+function producerId(key: string): string {
+  if (typeof key !== "string") throw new TypeError(`a key must be a string (got ${key})`);
+  return encodeURIComponent(key)
+    .replaceAll("%2F", "/")
+    .replace(/[!'()*]/g, (it) => `%${it.charCodeAt(0).toString(16).toUpperCase()}`);
+}
+
 /** A client for the JSON streams of one basin. Every call retries across the endpoints, and never stores a value twice. */
 export class Client {
   readonly #http: Http;
-  readonly #encryptionKey: string | undefined;
+  /** The unused producers, each with its last epoch. */
+  readonly #producers: [id: string, epoch: number][] = [];
 
   constructor(basin: string, options: ClientOptions = {}) {
     this.#http = new Http(basin, options);
-    this.#encryptionKey = options.encryptionKey;
   }
 
   /** Reads MILLRACE_ENDPOINTS or else S2_ACCOUNT_ENDPOINT, S2_ACCESS_TOKEN and S2_ENCRYPTION_KEY. */
   static fromEnv(basin: string, { timeoutSecs }: Pick<ClientOptions, "timeoutSecs"> = {}): Client {
-    const env = (name: string) => nodeProcess().env?.[name]?.trim() || undefined;
     const single = env("S2_ACCOUNT_ENDPOINT") ?? DEFAULT_ENDPOINT;
     const endpoints = env("MILLRACE_ENDPOINTS") ?? (single.includes("://") ? single : `https://${single}`);
     const [token, encryptionKey] = [env("S2_ACCESS_TOKEN"), env("S2_ENCRYPTION_KEY")];
@@ -46,7 +55,7 @@ export class Client {
     } catch (error) {
       if (!(error instanceof MillraceError && error.reason === "stream_differs")) throw error;
       // The protocol counts being closed as a difference.
-      const { body, headers } = await this.#http.request("GET", `${path}?offset=now`);
+      const { body, headers } = await this.#http.probe(name);
       if (!body || !headers.has("stream-closed")) throw error;
     }
   }
@@ -66,8 +75,8 @@ export class Client {
   }
 
   /**
-   * Stores a value durably. Of the appends with one `key`, only the first is stored. A stream remembers the keys of its
-   * last 1,024 appends.
+   * Stores a value durably. Of the appends with one `key`, only the first is stored. A stream remembers its last
+   * 1,024 keys.
    */
   async append(name: string, value: unknown, { key }: { key?: string | undefined } = {}): Promise<void> {
     await this.#post(name, `[${encode(value)}]`, key, {});
@@ -79,18 +88,26 @@ export class Client {
     await this.#post(name, body, undefined, { "stream-closed": "true" }).catch(ignore(Closed));
   }
 
-  #post(name: string, body: string | undefined, key: string | undefined, more: Record<string, string>) {
-    // As in the Python package, so that both make the same ID of a key.
-    const quoted = encodeURIComponent(key ?? randomId(16))
-      .replaceAll("%2F", "/")
-      .replace(/[!'()*]/g, (it) => `%${it.charCodeAt(0).toString(16).toUpperCase()}`);
-    const headers = { ...more, "producer-id": quoted, "producer-epoch": "0", "producer-seq": "0" };
-    return this.#http.request("POST", this.#http.durable(name), { body, headers });
+  async #post(name: string, body: string | undefined, key: string | undefined, more: Record<string, string>) {
+    const post = (id: string, epoch: number) => {
+      const headers = { ...more, "producer-id": id, "producer-epoch": `${epoch}`, "producer-seq": "0" };
+      return this.#http.request("POST", this.#http.durable(name), { body, headers });
+    };
+    if (key !== undefined) return post(producerId(key), 0);
+    // A new producer for each append would push the others out of the stream's memory, so they are reused.
+    const [id, last] = this.#producers.pop() ?? [randomId(16), 0];
+    // Even the copies of a virtual machine's snapshot then use different epochs.
+    const epoch = Math.max(last + 1, Date.now() * 1000 + (Math.floor(performance.now() * 1000) % 1000));
+    try {
+      return await post(id, epoch);
+    } finally {
+      this.#producers.push([id, epoch]);
+    }
   }
 
   /**
-   * Takes an existing stream over from any earlier writer, runs `body`, and stores what is queued. If the stream is or
-   * gets closed, the next write ends `body` quietly.
+   * Takes an existing stream over from any earlier writer, runs `body`, and stores what is queued. If the stream is
+   * closed, `body` is skipped. If it gets closed, the next write ends `body` quietly.
    */
   writer<T = Json>(name: string, body: (out: Writer<T>) => Promise<unknown>): Promise<void> {
     return withWriter(this.#http, name, { token: randomId(16) }, body);
@@ -106,6 +123,7 @@ export class Client {
     const count = first ?? last;
     if (count !== undefined) positive("first or last", count);
     try {
+      await this.#http.probe(name);
       const end = (await tailOf(this.#http, name)).seq_num;
       // Commands take positions too, so a range may hold fewer values.
       for (let window = (count ?? end) + COMMANDS_EXPECTED; ; window *= 4) {
@@ -123,13 +141,19 @@ export class Client {
   }
 
   /** Yields each value once, from the first, until the stream is closed. It waits out any outage. */
-  follow<T = Json>(name: string, { signal }: { signal?: AbortSignal | undefined } = {}): AsyncGenerator<T, void> {
-    this.#http.durable(name);
-    return follow<T>(() => this.link(name), { signal, encryptionKey: this.#encryptionKey });
+  async *follow<T = Json>(name: string, options: { signal?: AbortSignal | undefined } = {}): AsyncGenerator<T, void> {
+    const polling = { signal: options.signal, timeoutMs: Infinity, waitMs: LONG_POLL_MS };
+    for (let offset = "-1"; ; ) {
+      const path = `${this.#http.durable(name)}?live=long-poll&offset=${encodeURIComponent(offset)}`;
+      const { body, headers } = await this.#http.request("GET", path, polling);
+      yield* body ?? [];
+      if (headers.has("stream-closed")) return;
+      offset = headers.get("stream-next-offset") as string;
+    }
   }
 
   /**
-   * A URL at which a browser can follow this stream without a token. It names the node that has answered. If browsers
+   * A URL at which a browser can follow this stream without a token. It names a node that works. If browsers
    * reach Millrace at another address, pass that as `baseUrl`.
    */
   async link(
@@ -138,7 +162,10 @@ export class Client {
   ): Promise<string> {
     const body = { expires_in_secs: positive("expiresInSecs", expiresInSecs) };
     const reply = await this.#http.request("POST", this.#http.s2(name, "/read-links"), { body });
-    return (baseUrl?.replace(/\/+$/, "") ?? reply.endpoint) + reply.body.durable_path;
+    // A node that is cut off from the others still signs links.
+    const hasChoice = baseUrl === undefined && this.#http.endpoints.length > 1;
+    const { endpoint } = (hasChoice && (await this.#http.probe(name).catch(ignore(Gone)))) || reply;
+    return (baseUrl?.replace(/\/+$/, "") ?? endpoint) + reply.body.durable_path;
   }
 
   /** The names with this prefix, by their last append, newest first. It lists all of them to find out. */

@@ -34,3 +34,13 @@ export class Retry extends Error {
     this.secs = Math.ceil(Math.min(Math.max(secs, 0), 3600));
   }
 }
+
+/** It would fail every job, so the worker stops. */
+export class WrongHandler extends TypeError {}
+
+/** Awaits what a user's function has returned. */
+export async function finished(result: unknown): Promise<void> {
+  if (typeof Object(await result).next === "function") {
+    throw new WrongHandler("the function returned a generator, which has not run; iterate over it");
+  }
+}

@@ -5,7 +5,7 @@ import { interpret, isTemporaryStatus, type Json, sleep, Temporary, TimedOut, wi
 
 export { Gone, MillraceError } from "./errors.ts";
 
-/** Gives a URL from `Client.link`, or your backend's response that has one as a JSON string. */
+/** Gives a URL from `Client.link`, or your backend's response that has one as text or as a JSON string. */
 export type Link = (signal: AbortSignal) => Promise<string | Response> | string | Response;
 
 export type FollowOptions = {
@@ -28,7 +28,9 @@ async function urlOf(link: Link, signal: AbortSignal): Promise<string> {
   if (url instanceof Response) {
     const why = `the request for a link got ${url.status}`;
     if (!url.ok) throw isTemporaryStatus(url.status) ? new Temporary(why) : new MillraceError(why, "no_link");
-    url = await url.json();
+    if (url.headers.get("content-type")?.includes("html")) throw new Temporary("the request for a link got a web page");
+    const text = await url.text();
+    url = /^\s*["{]/.test(text) ? JSON.parse(text) : text;
   }
   if (typeof url === "string" && url.includes("/v1/stream/")) return url;
   throw new MillraceError("link() must give the URL that Client.link returns, as a string", "no_link");

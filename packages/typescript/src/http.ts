@@ -59,6 +59,9 @@ export class Http {
 
   constructor(basin: string, { endpoints = DEFAULT_ENDPOINT, token, encryptionKey, timeoutSecs = 60 }: ClientOptions) {
     const urls = typeof endpoints === "string" ? endpoints.split(/[\s,]+/).filter(Boolean) : endpoints;
+    if (String(urls).includes("@")) {
+      throw new TypeError("an endpoint must not have a user name or password, which links would reveal; use a token");
+    }
     if (urls.length === 0 || !urls.every((it) => /^https?:\/\//.test(it) && URL.canParse(it))) {
       throw new TypeError(`endpoints must be URLs such as ${DEFAULT_ENDPOINT} (got "${urls}")`);
     }
@@ -80,6 +83,11 @@ export class Http {
 
   s2(name: string, action = ""): string {
     return `/v1/streams/${segment(name)}${action}`;
+  }
+
+  /** Reads nothing from the stream's end. Unlike a request of S2's API, this never creates the stream. */
+  probe(name: string, signal?: AbortSignal) {
+    return this.request("GET", `${this.durable(name)}?offset=now`, { signal });
   }
 
   /** A body that is a string is sent as it is. */

@@ -50,7 +50,7 @@ export type Claimed = Pick<Job, "stream" | "tag" | "attempt" | "skipped" | "clos
   now?: number;
 };
 
-/** What a handler leaves for the worker. */
+/** What a handler leaves for the worker. A writer stays in the set until it succeeds, or the handler has its error. */
 export type Requests = { alarmAt?: number; openWriters: Set<Promise<void>> };
 
 function bytes(base64 = ""): Uint8Array {
@@ -90,14 +90,23 @@ export function createJob<T>(
       requests.alarmAt = Math.min(Math.ceil(time), requests.alarmAt ?? Infinity);
     },
     reached(time) {
-      if (typeof time === "number" && time <= job.now) return true;
+      if (!(time >= 1e12)) throw new RangeError(`a time must be in milliseconds since 1970, not seconds (got ${time})`);
+      if (time <= job.now) return true;
       job.alarm(time);
       return false;
     },
     writer(name, body) {
       const writing = withWriter(http, name, { token: claimed.lease, confirm, signal }, body);
+      const forget = () => requests.openWriters.delete(writing);
       requests.openWriters.add(writing);
-      return writing.finally(() => requests.openWriters.delete(writing));
+      writing.then(forget, () => {});
+      return {
+        // biome-ignore lint/suspicious/noThenProperty: it must notice an `await`
+        then: (onValue, onError) => writing.finally(forget).then(onValue, onError),
+        catch: (onError) => writing.finally(forget).catch(onError),
+        finally: (onEnd) => writing.finally(forget).finally(onEnd),
+        [Symbol.toStringTag]: "Promise",
+      };
     },
   };
   return job;

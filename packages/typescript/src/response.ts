@@ -19,6 +19,7 @@ export class Temporary extends Error {
 
 export class TimedOut extends Error {}
 
+export const NOT_JSON = "it is not a JSON stream; make it with create()";
 const CONDITIONS = ["seq_num_mismatch", "fencing_token_mismatch", "tail"];
 /** Timers fire at once above this. */
 const TIMER_MS_MAX = 2 ** 31 - 1;
@@ -67,6 +68,9 @@ export async function interpret(response: Response, isDurable: boolean, what: st
       ? typeof body === "object"
       : [202, 204].includes(status);
   if (response.ok && isSuccess) return { body, headers };
+  if (response.ok && headers.has("stream-next-offset") && !headers.get("content-type")?.includes("json")) {
+    throw new MillraceError(`${what}: ${NOT_JSON}`, "invalid");
+  }
 
   const condition = [412, 416].includes(status) ? CONDITIONS.find((it) => body?.[it] !== undefined) : undefined;
   const code = condition ?? body?.code ?? (status === 413 ? "invalid" : undefined);

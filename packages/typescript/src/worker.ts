@@ -1,8 +1,9 @@
 // A queue's worker: it claims jobs, extends their leases while the handler runs, and reports the results.
 
-import { MillraceError, Retry } from "./errors.ts";
+import { finished, MillraceError, Retry, WrongHandler } from "./errors.ts";
 import { type Http, positive, warn } from "./http.ts";
 import { type Claimed, createJob, type Job, type Requests } from "./job.ts";
+import { atSigterm } from "./process.ts";
 import { type Json, sleep, within } from "./response.ts";
 
 export type Handler<T = Json> = (job: Job<T>) => Promise<unknown>;
@@ -20,13 +21,6 @@ export type WorkOptions = {
   signal?: AbortSignal | undefined;
 };
 
-type Process = { env?: Record<string, string | undefined> } & Partial<
-  Record<"on" | "off", (signal: "SIGTERM", listener: () => void) => void>
->;
-
-/** Browsers have none. */
-export const nodeProcess = (): Process => (globalThis as { process?: Process }).process ?? {};
-
 /** Each waiting claim counts as a session. */
 const CLAIMS_MAX = 8;
 const CLAIM_WAIT_SECS = 10;
@@ -39,11 +33,12 @@ const LAST_REPORT_MS = 3000;
 const REPORT_MS = 300_000;
 const LEASE_SECS_MAX = 3600;
 const TICK_MS = 250;
+/** If so many streams fail with these codes before any job succeeds, the worker's key or token is to blame. */
+const REFUSAL_CODES = ["decryption_failed", "permission_denied"];
+const REFUSED_STREAMS_MAX = 3;
 
 type JobControllers = Record<"handler" | "report", AbortController>;
 
-/** It would fail every job, so the worker stops. */
-class WrongHandler extends TypeError {}
 class LeaseLost extends Error {}
 class Stopped extends Error {}
 
@@ -58,6 +53,7 @@ export class Worker<T> {
   /** By claims and jobs. */
   #slotsTaken = 0;
   #error: unknown;
+  #refusedStreams: Set<string> | undefined = new Set();
   #lastTick = performance.now();
   #blocked = { leaseSecs: 0, until: 0 };
 
@@ -83,7 +79,7 @@ export class Worker<T> {
     const stop = () => this.#stopping.abort();
     const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     signal?.addEventListener("abort", stop);
-    nodeProcess().on?.("SIGTERM", stop);
+    const stopListening = atSigterm(stop);
     const ticker = setInterval(() => this.#noticeBlocking(), TICK_MS);
     const claims = new AbortController();
     const claimers = Array.from({ length: Math.min(concurrency, CLAIMS_MAX) }, (_, number) =>
@@ -105,7 +101,7 @@ export class Worker<T> {
     await Promise.all(this.#jobs.keys());
     timers.forEach(clearTimeout);
     clearInterval(ticker);
-    nodeProcess().off?.("SIGTERM", stop);
+    stopListening();
     signal?.removeEventListener("abort", stop);
     if (this.#error) throw this.#error;
   }
@@ -113,6 +109,11 @@ export class Worker<T> {
   #stopWith(error: unknown): void {
     this.#error ??= error;
     this.#stopping.abort();
+  }
+
+  #countRefusal(stream: string, error: unknown): void {
+    if (!(error instanceof MillraceError && REFUSAL_CODES.includes(error.code))) return;
+    if ((this.#refusedStreams?.add(stream).size ?? 0) >= REFUSED_STREAMS_MAX) this.#stopWith(error);
   }
 
   /** No lease is extended while the event loop is blocked. If that happened in every attempt, all streams would be parked. */
@@ -168,6 +169,8 @@ export class Worker<T> {
         // The server has counted that one as a single stream's failure.
         if (!(error instanceof MillraceError && error.code === "decryption_failed")) return this.#stopWith(error);
         warn(error.message);
+        // The message names the stream.
+        this.#countRefusal(error.message, error);
         await sleep(1000);
       }
       this.#freeSlot();
@@ -194,9 +197,7 @@ export class Worker<T> {
     if (typeof handling?.then !== "function") {
       throw new WrongHandler("the handler must return a promise; make it async, and await its work");
     }
-    if (typeof Object(await handling).next === "function") {
-      throw new WrongHandler("the handler returned a generator, which has not run; iterate over it");
-    }
+    await finished(handling);
     // The handler has not awaited these.
     await Promise.all(requests.openWriters);
   }
@@ -232,6 +233,7 @@ export class Worker<T> {
 
     try {
       if (!failure) {
+        this.#refusedStreams = undefined;
         await report("ack", { next, alarm_at: requests.alarmAt }).catch((error) => {
           const isAlarm =
             requests.alarmAt !== undefined && ["invalid", "bad_json", "not_implemented"].includes(error.code);
@@ -240,6 +242,7 @@ export class Worker<T> {
         return;
       }
       const { error } = failure;
+      this.#countRefusal(claimed.stream, error);
       if (error instanceof WrongHandler) this.#stopWith(error);
       if (error instanceof LeaseLost) warn(`${name}: lost the lease, and aborted the handler: ${error.message}`);
       else if (error instanceof Stopped) await fail(error.message, undefined, 0);

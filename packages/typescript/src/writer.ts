@@ -1,9 +1,9 @@
 // A writer that fences out its predecessor, and stores each value exactly once.
 
-import { Closed, MillraceError } from "./errors.ts";
+import { Closed, finished, Gone, MillraceError } from "./errors.ts";
 import { encode, type Http, randomId } from "./http.ts";
 import { commandOf, type NewRecord, records, tailOf } from "./records.ts";
-import type { Json } from "./response.ts";
+import { type Json, NOT_JSON } from "./response.ts";
 
 const VALUE_BYTES_MAX = 2 ** 20 - 64;
 const BUFFER_BYTES = 2 ** 20;
@@ -14,7 +14,7 @@ const CLOSE: NewRecord = { headers: [["", "close"]] };
 
 /** Appends values in order. Those that arrive during one append go into the next. */
 export interface Writer<T = Json> {
-  /** What the stream held when this writer took over. Continue from here. */
+  /** What the stream held when this writer took over. Continue from here. Throws `Gone` if a part is removed. */
   readonly values: T[];
   /** Whether the stream is known to be closed. A write then ends the writer's callback. */
   readonly closed: boolean;
@@ -44,13 +44,14 @@ export async function withWriter<T>(
   try {
     await writer.takeOver(confirm);
     try {
-      await body(writer);
+      await finished(body(writer));
     } catch (error) {
       // The last values may tell the readers why it failed.
       await writer.flush().catch(() => {});
       throw error;
     }
     await writer.flush();
+    writer.isOver = true;
   } catch (error) {
     // A job that is retried after its answer was finished or canceled must succeed.
     if (!(error instanceof Closed && error === writer.error)) throw error;
@@ -61,8 +62,8 @@ export async function withWriter<T>(
 }
 
 class FencedWriter<T> implements Writer<T> {
-  readonly values: T[] = [];
   closed = false;
+  isOver = false;
   error: unknown;
   readonly #http: Http;
   readonly #name: string;
@@ -71,6 +72,8 @@ class FencedWriter<T> implements Writer<T> {
   /** A header on the first value of each batch, which tells it from an equal value of another writer. */
   readonly #mark: [string, string] = ["writer", randomId(8)];
   readonly #pending: { body: string; bytes: number }[] = [];
+  readonly #values: T[] = [];
+  #isTrimmed = false;
   #pendingBytes = 0;
   #next = 0;
   #isClosing = false;
@@ -84,10 +87,15 @@ class FencedWriter<T> implements Writer<T> {
     this.#signal = signal;
   }
 
-  // These throw at once, so that a caller without `await` stops too.
+  get values(): T[] {
+    if (this.#isTrimmed) throw new Gone(`the first records of stream "${this.#name}" are removed`, "trimmed");
+    return this.#values;
+  }
+
+  // Only a mistake of the caller throws at once. In an event listener, that ends the process.
   write(value: T): Promise<void> {
-    this.#throwIfFailed();
-    if (this.#isClosing) throw new Error("write() was called after close()");
+    if (this.#isClosing || this.isOver) throw new Error("write() was called after close(), or after the callback");
+    if (this.error || this.#signal.aborted) return this.flush();
     const body = encode(value);
     const bytes = new TextEncoder().encode(body).length;
     if (bytes > VALUE_BYTES_MAX) {
@@ -107,21 +115,12 @@ class FencedWriter<T> implements Writer<T> {
     return this.#sendUntil(() => false);
   }
 
-  #throwIfFailed(): void {
-    if (this.error) throw this.error;
-    this.#signal.throwIfAborted();
-  }
-
-  #stop(error: unknown): void {
-    this.error ??= error;
-    this.closed ||= error instanceof Closed;
-  }
-
   #sendUntil(isEnough: () => boolean): Promise<void> {
     this.#send();
     const waited = (async () => {
       while (this.#sending && !isEnough()) await this.#sending;
-      this.#throwIfFailed();
+      if (this.error) throw this.error;
+      if (!this.isOver) this.#signal.throwIfAborted();
     })();
     // If nobody awaits it, the error comes again when the callback ends.
     waited.catch(() => {});
@@ -133,7 +132,10 @@ class FencedWriter<T> implements Writer<T> {
     // Writes of this turn of the event loop, and a close, join the batch.
     this.#sending = Promise.resolve()
       .then(() => this.#sendBatch())
-      .catch((error) => this.#stop(error))
+      .catch((error) => {
+        this.error = error;
+        this.closed = error instanceof Closed;
+      })
       .then(() => {
         this.#sending = undefined;
         this.#send();
@@ -163,10 +165,6 @@ class FencedWriter<T> implements Writer<T> {
     return records(this.#http, this.#name, { start, end, signal: this.#signal });
   }
 
-  async #tail(): Promise<number> {
-    return (await tailOf(this.#http, this.#name, this.#signal)).seq_num;
-  }
-
   async #append(batch: NewRecord[]): Promise<void> {
     do {
       try {
@@ -182,7 +180,7 @@ class FencedWriter<T> implements Writer<T> {
 
   /** Whether an attempt whose response was lost has stored the batch. If not, skips the harmless commands. */
   async #findInGap(batch: NewRecord[]): Promise<boolean> {
-    const tail = await this.#tail();
+    const tail = (await tailOf(this.#http, this.#name, this.#signal)).seq_num;
     let harmless = 0;
     for await (const record of this.#records(this.#next, tail)) {
       const command = commandOf(record);
@@ -200,25 +198,22 @@ class FencedWriter<T> implements Writer<T> {
   }
 
   async takeOver(confirm: Fence["confirm"]): Promise<void> {
-    // Unlike an append, this never creates the stream.
-    const path = `${this.#http.durable(this.#name)}?offset=now`;
-    if (!(await this.#http.request("GET", path, { signal: this.#signal })).body) {
-      throw new MillraceError(`stream "${this.#name}" is not a JSON stream; make it with create()`, "invalid");
+    if (!(await this.#http.probe(this.#name, this.#signal)).body) {
+      throw new MillraceError(`stream "${this.#name}": ${NOT_JSON}`, "invalid");
     }
-    try {
-      // With `match_seq_num`, this would starve while the predecessor keeps writing.
-      const { body } = await this.#post({ records: [{ headers: [["", "fence"]], body: this.#token }] });
-      this.#next = body.end.seq_num;
-    } catch (error) {
-      if (!(error instanceof Closed)) throw error;
-      this.#stop(error);
-      this.#next = await this.#tail();
-    }
+    // With `match_seq_num`, this would starve while the predecessor keeps writing.
+    const { body } = await this.#post({ records: [{ headers: [["", "fence"]], body: this.#token }] }).catch((error) => {
+      this.error = error;
+      throw error;
+    });
+    this.#next = body.end.seq_num;
     // If the lease has ended, this fence may have replaced that of a successor.
-    if (!this.closed) await confirm?.();
-    if (this.#next === 1 && !this.closed) return;
+    await confirm?.();
+    if (this.#next === 1) return;
+    this.#isTrimmed = true;
     for await (const record of this.#records(0, this.#next)) {
-      if (!commandOf(record)) this.values.push(JSON.parse(record.body ?? ""));
+      if (record.seq_num === 0) this.#isTrimmed = false;
+      if (!commandOf(record)) this.#values.push(JSON.parse(record.body ?? ""));
     }
   }
 }

@@ -2,29 +2,30 @@
 
 import { type ChatTransport, readUIMessageStream, type UIMessage, type UIMessageChunk } from "ai";
 import { Client } from "millrace-client";
-import { chatTransport } from "millrace-client/ai-sdk";
+import { chatTransport, continueAnswer } from "millrace-client/ai-sdk";
 import { start } from "millrace-server";
 import { expect, test } from "vitest";
 
-test("a worker's answer reaches the AI SDK", async () => {
+test("an answer that a second attempt continues reaches the AI SDK", async () => {
   await using server = await start();
   const streams = new Client(server.basin, { endpoints: server.url });
   await streams.createQueue("turns", { prefix: "chats/" });
   const stop = new AbortController();
+  async function* model(text: string, question?: string): AsyncGenerator<UIMessageChunk> {
+    yield* [{ type: "start" }, { type: "start-step" }, { type: "text-start", id: "1" }] as const;
+    yield { type: "text-delta", id: "1", delta: text ? `${question}` : "You said " };
+    if (!text) yield { type: "error", errorText: "overloaded" };
+    yield* [{ type: "text-end", id: "1" }, { type: "finish-step" }, { type: "finish" }] as const;
+  }
   const working = streams.work<string>(
     "turns",
-    async ({ values, writer }) =>
-      writer<UIMessageChunk>("answer", async (out) => {
-        await out.write({ type: "text-start", id: "1" });
-        await out.write({ type: "text-delta", id: "1", delta: `You said ${values[0]}` });
-        await out.close();
-      }),
+    (job) => job.writer("answer", (out) => continueAnswer(out, (text) => model(text, job.values[0]))),
     { signal: stop.signal },
   );
 
   const transport: ChatTransport<UIMessage> = chatTransport({
     async fetch(url, init) {
-      if (url === "/link") return Response.json(await streams.link("answer"));
+      if (url === "/link") return new Response(await streams.link("answer"));
       await Promise.all([streams.create("chats/1"), streams.create("answer")]);
       await streams.append("chats/1", JSON.parse(String(init?.body)).messages[0].parts[0].text);
       return Response.json({ link: "/link" });
@@ -39,7 +40,10 @@ test("a worker's answer reaches the AI SDK", async () => {
   });
   let last: UIMessage | undefined;
   for await (last of readUIMessageStream({ stream }));
-  expect(last?.parts).toMatchObject([{ text: "You said hi" }]);
+  expect(last?.parts.filter((it) => it.type === "text")).toMatchObject([
+    { text: "You said ", state: "done" },
+    { text: "hi", state: "done" },
+  ]);
   stop.abort();
   await working;
 });

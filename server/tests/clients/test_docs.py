@@ -282,6 +282,16 @@ class DocsTest(unittest.TestCase):
         output = '"You"\n"said:"\n"hello"\n'
         run_examples(f"```sh\n{setup}```\n```sh\n{commands}wait $!\n```\n<!-- output -->\n```text\n{output}```")
 
+    def test_agent_example_works_after_the_commands_of_its_guide(self) -> None:
+        setup = next(blocks((ROOT / "docs/guides/agent-service.md").read_text())).code
+        run_examples(f"""```sh
+{setup}cd {ROOT}/examples/agent && basin=$({sys.executable} -c 'import names; print(names.BASIN)')
+{sys.executable} worker.py &
+millrace create $basin/users/7/chats/1.chat --content-type application/json
+echo '{{"ask": "1", "text": "hi"}}' | millrace append $basin/users/7/chats/1.chat
+millrace read $basin/users/7/chats/1.chat --follow --count 2 | grep reply
+```""")
+
     def test_readme_works_in_two_terminals(self) -> None:
         """In a private network, so that the ports are the README's own."""
         isolated = ["unshare", "--map-root-user", "--net", "--pid", "--kill-child"]

@@ -17,7 +17,7 @@ use millrace_api::json::{
 };
 use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX, WORKER_LABEL_LEN_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
-use millrace_client::worker::{self, Ack, HeldLease, LeaseRequest, STREAM_ERROR};
+use millrace_client::worker::{self, Ack, HeldLease, KeyFailures, LeaseRequest};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
 use rustix::io::Errno;
@@ -128,6 +128,7 @@ struct Worker {
     queue: Stream,
     claims: Semaphore,
     backlog: Backlog,
+    key_failures: KeyFailures,
     stop: CancellationToken,
 }
 
@@ -160,6 +161,7 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         args,
         queue,
         claims: Semaphore::new(CLAIMS_MAX),
+        key_failures: KeyFailures::default(),
         stop: CancellationToken::new(),
     };
     let slots = join_all((0..worker.args.jobs).map(async |_| {
@@ -283,7 +285,9 @@ impl Worker {
 
     async fn claim_and_warn(&self, request: ClaimRequest) -> Result<Option<Job>, Error> {
         match self.send_claim(request).await {
-            Err(error) if error.has_code(STREAM_ERROR) => {
+            Err(error)
+                if error.has_code(KeyFailures::CODE) && self.key_failures.tolerates(error.to_string()) =>
+            {
                 note(&format!("millrace: warning: {}", Failure::from(error)));
                 Ok(None)
             }
@@ -294,6 +298,7 @@ impl Worker {
     /// Returns the next job, if one has come with the acknowledgement. Fails only if the program cannot be started for
     /// any job.
     async fn handle(&self, programs: &Programs, (job, batch): Job) -> Result<Option<Job>> {
+        self.key_failures.note_job();
         if job.skipped > 0 {
             let records = count_of_records(job.skipped);
             warn(
@@ -532,6 +537,7 @@ mod tests {
             backlog: Backlog::new(0, Duration::ZERO),
             args,
             claims: Semaphore::new(CLAIMS_MAX),
+            key_failures: KeyFailures::default(),
             stop: CancellationToken::new(),
         };
         let lease = Lease {

@@ -44,6 +44,35 @@ export default [
     },
   },
   {
+    name: "a request that arrives after a thousand later appends is not stored again",
+    async run(world) {
+      const [proxy, late] = [await world.proxy(), Promise.withResolvers()];
+      const it = client(world, { MILLRACE_ENDPOINTS: proxy.url });
+      await world.durable("PUT", "s");
+      await Promise.all([proxy.next(() => true, late.promise), it.call("append", ["s", "once"])]);
+      const other = own(world);
+      await Promise.all(
+        Array.from({ length: 20 }, async () => {
+          for (let count = 0; count < 55; count++) await other.append("s", 0);
+        }),
+      );
+      late.resolve();
+      await sleep(1000);
+      assert.deepEqual((await other.read("s")).filter(Boolean), ["once"]);
+    },
+  },
+  {
+    name: "a link and a follower avoid a node that only signs links",
+    async run(world) {
+      const [proxy, { url }] = [await world.proxy(), world.cell.nodes[0]];
+      proxy.rule = ({ path }) => !path.endsWith("read-links") && 503;
+      await world.durable("PUT", "s", [1], { "stream-closed": "true" });
+      const [one, other] = [1, 2].map(() => client(world, { MILLRACE_ENDPOINTS: `${proxy.url},${url}` }));
+      assert.equal(new URL(await one.call("link", ["s"])).origin, url);
+      await other.call("follow", ["s"]);
+    },
+  },
+  {
     name: "first and last count values, over pages and commands",
     async run(world) {
       const [it, values] = [client(world), Array.from({ length: 2500 }, (_, number) => number)];
@@ -60,15 +89,18 @@ export default [
     },
   },
   {
-    name: "errors name their cause",
+    name: "errors name their cause, and no call creates a stream by the way",
+    config: { create_stream_on_read: true },
     async run(world) {
       const it = client(world);
       await world.ask(["ok"]);
+      await world.request("POST", "/v1/streams/text/records", { records: [{ body: "text" }] });
       for (const [name, args, options, message] of [
         ["read", ["none"], {}, /Gone/],
         ["append", ["none", 1], {}, /Gone/],
         ["close", ["none"], {}, /Gone/],
         ["follow", ["none"], {}, /Gone/],
+        ["follow", ["text"], {}, /not a JSON stream/],
         ["create", ["in/a"], {}, /already exists/],
         ["create", [".."], {}, /not a valid name/],
         ["create", [null], {}, /not a valid name/],
@@ -158,9 +190,7 @@ export default [
       await assert.rejects(follow("http://127.0.0.1:1").next(), /takes a function/);
       await world.durable("PUT", "s");
       await assert.rejects(
-        own(world)
-          .follow("s", { signal: AbortSignal.timeout(200) })
-          .next(),
+        follow(() => own(world).link("s"), { signal: AbortSignal.timeout(200) }).next(),
         /TimeoutError/,
       );
     },

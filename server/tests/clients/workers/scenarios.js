@@ -2,9 +2,11 @@
 //
 // A record is a list with an action for each attempt, of which the last one repeats. The handler prints "start STREAM
 // ATTEMPT", obeys, and prints "done STREAM ATTEMPT". The actions are "ok", "fail", "hang", and these with seconds:
-// "sleep", "block" (without yielding), "alarm", "bad-alarm" and "retry". writers.js has more.
+// "sleep", "block" (without yielding), "alarm" and "retry". "bad-alarm" and "seconds" take seconds for milliseconds.
+// writers.js has more.
 
 import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
 import { KEY, LIBRARIES, PACKAGES, until } from "./world.js";
 
 const SHORT = { LEASE: "6" };
@@ -12,8 +14,8 @@ const SHORT = { LEASE: "6" };
 const isAck = ({ path, body }) => /[\w-]{32}/.test(body) && /(ack|claim)$/i.test(path);
 
 /** Starts a worker that is set up wrongly. It must exit, and leave the work to a good one. */
-async function refuses(world, env, message, { attemptsMax = 0 } = {}) {
-  for (const name of "abcdef") await world.ask(["ok"], name);
+async function refuses(world, env, message, { attemptsMax = 0, action = "ok" } = {}) {
+  for (const name of "abcdefgh") await world.ask([action], name);
   const worker = world.start(env);
   assert.notEqual(await worker.exited(), 0);
   assert.match(worker.output, message);
@@ -211,6 +213,7 @@ export default [
     ["plain", PACKAGES, /async/],
     ["generator", PACKAGES, /async/],
     ["returns_generator", PACKAGES, /generator/],
+    ["writes_generator", ["typescript"], /generator/],
     ["without_argument", PACKAGES, /handler must/],
     ["/no/such/program", ["command"], /failed to start/],
   ].map(([HANDLER, kinds, message]) => ({
@@ -255,6 +258,59 @@ export default [
       await world.acknowledged();
     },
   },
+  {
+    name: "a wrong encryption key ends the worker after a few streams",
+    config: { stream_cipher: "aegis-256" },
+    run: (world) => refuses(world, { S2_ENCRYPTION_KEY: `B${KEY.slice(1)}` }, /key/, { attemptsMax: 7 }),
+  },
+  {
+    name: "a token that cannot fence ends the worker after a few streams",
+    kinds: PACKAGES,
+    async run(world) {
+      const scope = { basins: { exact: world.basin }, streams: { prefix: "" }, ops: ["read", "append"] };
+      const env = { S2_ACCESS_TOKEN: (await world.api.issueToken(scope)).token };
+      await world.durable("PUT", "out");
+      await refuses(world, env, /fence/, { attemptsMax: 7, action: "write 1" });
+    },
+  },
+  {
+    name: "a password in an endpoint is refused, and not printed",
+    kinds: PACKAGES,
+    async run(world) {
+      await refuses(world, { MILLRACE_ENDPOINTS: "http://me:hunter2@127.0.0.1:1" }, /password/);
+      assert.doesNotMatch(world.children[0].output, /hunter2/);
+    },
+  },
+  {
+    name: "a deadline in seconds is not taken as reached",
+    kinds: PACKAGES,
+    async run(world) {
+      await world.ask(["seconds"]);
+      await world.start().printed(/not (in )?seconds/);
+    },
+  },
+  {
+    name: "no more jobs are claimed while a handler blocks beyond its timeout",
+    kinds: ["python"],
+    async run(world) {
+      await world.ask(["block 3600"]);
+      world.start({ TIMEOUT: "1", OPTIONS: '{"concurrency": 1}' });
+      await world.row((it) => it.attempts > 0);
+      await sleep(4000);
+      assert.equal((await world.row()).attempts, 1);
+    },
+  },
+  ...["SIGTERM", "SIGINT"].map((signal) => ({
+    name: `${signal} still ends a process that has other work`,
+    kinds: PACKAGES,
+    async run(world) {
+      await world.ask(["ok"]);
+      const worker = world.start({ SERVER: "1" });
+      await world.acknowledged();
+      worker.process.kill(signal);
+      assert.equal(await worker.exited(), signal);
+    },
+  })),
   ...[200, 302, 404, 502].map((status) => ({
     name: `a proxy's HTML page with ${status} is neither a job nor an acknowledgement`,
     async run(world) {

@@ -16,6 +16,9 @@ const write = (job, verb, count) =>
     for (let number = out.values.length; number < count; number++) {
       if (verb === "burst") {
         out.write([number, `${'é😀"'.repeat(700)}\ud83d`]);
+      } else if (verb === "listen") {
+        setImmediate(() => out.write(number));
+        await sleep(5);
       } else if (verb === "step") {
         while ((await client.read("steps")).length <= number) await sleep(20);
         await out.write(number);
@@ -42,9 +45,11 @@ async function handle(job) {
       if (verb === "block") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, number * 1000);
       if (verb === "alarm") assert.ok(!job.reached(job.now + number * 1000));
       if (verb === "bad-alarm") job.alarm(Date.now() / 1000);
+      if (verb === "seconds") job.reached(Date.now() / 1000 + 3600);
       if (verb === "retry") throw new Retry(number);
       if (verb === "burst") write(job, verb, number);
-      if (verb === "write" || verb === "step") await write(job, verb, number);
+      if (verb === "forget") await sleep(1000, void write(job, verb, number));
+      if (["write", "listen", "step"].includes(verb)) await write(job, verb, number);
     }
   }
   console.log(`done ${job.stream} ${job.attempt}`);
@@ -57,6 +62,7 @@ const handlers = {
   generator,
   plain: (job) => void handle(job),
   returns_generator: async () => generator(),
+  writes_generator: (job) => client.create("out").then(() => job.writer("out", generator)),
   returns_coroutine: (job) => handle(job),
 };
 
@@ -76,6 +82,8 @@ if (env.CALLS) {
   }
 } else {
   const options = { concurrency: 2, leaseSecs: Number(env.LEASE), timeoutSecs: Number(env.TIMEOUT) };
+  if (env.SERVER) setInterval(() => {}, 1000);
+  if (env.LOGS_REJECTIONS) process.on("unhandledRejection", console.error);
   const more = runInThisContext(`(${env.OPTIONS ?? "{}"})`);
   await client.work("jobs", handlers[env.HANDLER ?? "handle"], { ...options, ...more });
 }

@@ -13,19 +13,26 @@ env = os.environ
 client = Client.from_env(env["BASIN"], timeout=float(env.get("CALL_TIMEOUT", 60)))
 
 
+async def write_slowly(out, number):
+    await out.write(number)
+    await asyncio.sleep(0.005)
+
+
 async def write(job, verb, count):
     async with job.writer("out") as out:
         for number in range(len(out.values), count):
             if verb == "burst":
                 out.write([number, 'é😀"' * 700 + "\ud83d"])
+            elif verb == "listen":
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(write_slowly(out, number))
             elif verb == "step":
                 while len(await client.read("steps")) <= number:
                     await asyncio.sleep(0.02)
                 await out.write(number)
                 await out.flush()
             else:
-                await out.write(number)
-                await asyncio.sleep(0.005)
+                await write_slowly(out, number)
         await out.close()
         print("closed")
 
@@ -51,9 +58,11 @@ async def handle(job):
                 assert not job.reached(job.now + number * 1000)
             elif verb == "bad-alarm":
                 job.alarm(time.time())
+            elif verb == "seconds":
+                job.reached(time.time() + 3600)
             elif verb == "retry":
                 raise Retry(number)
-            elif verb in ("write", "burst", "step"):
+            elif verb in ("write", "listen", "burst", "step"):
                 await write(job, verb, number)
     print("done", job.stream, job.attempt)
 
@@ -91,9 +100,16 @@ async def serve_calls():
             print("result", json.dumps({"error": f"{type(error).__name__}: {error}"}))
 
 
+async def beside_a_server(working):
+    await asyncio.gather(working, asyncio.Event().wait())
+
+
 if "CALLS" in env:
     asyncio.run(serve_calls())
 else:
     handlers = {"plain": lambda job: print("done"), **globals()}
     options = {"concurrency": 2, "lease_secs": int(env["LEASE"]), "timeout": int(env["TIMEOUT"])}
-    asyncio.run(client.work("jobs", handlers[env.get("HANDLER", "handle")], **options | eval(env.get("OPTIONS", "{}"))))
+    working = client.work("jobs", handlers[env.get("HANDLER", "handle")], **options | eval(env.get("OPTIONS", "{}")))
+    if "SERVER" in env:
+        asyncio.new_event_loop().run_until_complete(beside_a_server(working))
+    asyncio.run(working)

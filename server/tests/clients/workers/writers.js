@@ -1,6 +1,8 @@
 // The packages' writers. These actions write the numbers below COUNT to `out`, after those that it has, and close it:
 //
 //   write COUNT   one every 5 ms
+//   listen COUNT  the same from a listener in TypeScript, and from a TaskGroup in Python
+//   forget COUNT  the same, but the handler only sleeps meanwhile
 //   step COUNT    each one when `steps` has more values than that, and flushes it
 //   burst COUNT   with 5 kB of text each, and without awaiting anything that can be left out
 
@@ -108,10 +110,10 @@ export default [
       assert.deepEqual([await written(world), (await world.row()).next], [numbers(3), 0]);
     },
   },
-  ...[undefined, ["canceled"]].map((last) => ({
-    name: `closing the stream${last ? " with a value" : ""} ends the writer, and the job succeeds`,
+  ...[["write"], ["write", ["canceled"]], ["listen"]].map(([verb, last]) => ({
+    name: `closing the stream${last ? " with a value" : ""} during "${verb}" ends the writer, and the job succeeds`,
     async run(world) {
-      const worker = await begin(world, ["write 100000", "hang"]);
+      const worker = await begin(world, [`${verb} ${verb === "listen" ? 1000 : 100000}`, "hang"]);
       await hasWritten(world, 10);
       await world.durable("POST", "out", last, { "stream-closed": "true" });
       await world.acknowledged();
@@ -123,6 +125,25 @@ export default [
     async run(world) {
       await begin(world, ["write 5, fail", "write 9", "hang"]);
       await isExact(world, 5);
+    },
+  },
+  {
+    name: "a writer that fails without being awaited fails the job",
+    kinds: ["typescript"],
+    async run(world) {
+      await world.ask(["forget 1"]);
+      world.start({ LOGS_REJECTIONS: "1" });
+      assert.equal((await world.row((it) => it.attempts + it.next > 0)).error, "Gone");
+    },
+  },
+  {
+    name: "a writer does not continue from values whose start is trimmed",
+    async run(world) {
+      await world.durable("PUT", "out", [0, 1, 2]);
+      await world.command("out", "trim", `${"\0".repeat(7)}\x02`);
+      await world.ask(["write 5"]);
+      world.start();
+      assert.equal((await world.row((it) => it.attempts + it.next > 0)).error, "Gone");
     },
   },
   {
