@@ -144,8 +144,9 @@ npm_archive() {
 client() {
   local own
   own=$(jq -r .version packages/typescript/package.json)
-  [[ $own = "${version:-$own}" ]] && grep -qx "version = \"$own\"" packages/python/pyproject.toml \
-    || die "the packages in ./packages must both have the version ${version:-$own}"
+  if [[ $own != "${version:-$own}" ]] || ! grep -qx "version = \"$own\"" packages/python/pyproject.toml; then
+    die "the packages in ./packages must both have the version ${version:-$own}"
+  fi
   install_python_tools
   cp -r packages/python "$work/python"
   cp LICENSE-* "$work/python"
