@@ -1,7 +1,6 @@
 //! Alarms, chosen delays, forced seeks and suffixes of queues, and the times of their rows.
 
 use millrace_api::config::StreamReconfiguration;
-use millrace_api::id::StreamId;
 use millrace_api::json::QueueStatus;
 
 use super::queue::*;
