@@ -1,6 +1,5 @@
 """How soon after its model an answer ends, through the worker and writer of each package."""
 
-import json
 import os
 import statistics
 import subprocess
@@ -48,7 +47,7 @@ def measure(server: Server, package: str, count: int, options: Namespace) -> Row
         cores = cpu / (time.monotonic() - began)
         http = Client(node.port)
         for name in names:
-            if json.loads(http.ok("GET", f"/b/{BASIN}/v1/stream/{name}").body) != list(range(TOKENS)):
+            if http.ok("GET", f"/b/{BASIN}/v1/stream/{name}").body != list(range(TOKENS)):
                 raise RuntimeError(f"{name} is wrong")
     starts, lags = zip(*(map(float, line.split()) for line in printed.splitlines()), strict=True)
     return {
