@@ -57,7 +57,8 @@ pub fn objects(dir: &Path, origin: char) -> Vec<PathBuf> {
 /// Waits until the store has no segment object.
 pub async fn emptied(dir: &Path) {
     eventually("all segment objects are deleted", async || {
-        files(dir, "segments").is_empty()
+        let left = files(dir, "segments");
+        left.is_empty().then_some(()).ok_or(left)
     })
     .await;
 }

@@ -53,7 +53,12 @@ async fn objects_that_hold_a_little_of_many_streams_are_sorted_and_read_from_eve
     .await;
     node.stop().await;
 
-    let node = Running::start(dir.path(), sorting).await;
+    // A compaction that the stop has interrupted leaves orphans, which only a sweep deletes.
+    let node = Running::start(dir.path(), |settings| {
+        sorting(settings);
+        settings.sweep_interval = Some(Duration::from_secs(1));
+    })
+    .await;
     for name in &names {
         let all = node.read_all(name).await;
         assert!(all.iter().map(|(seq_num, _)| *seq_num).eq(0..2 * ROUNDS));
