@@ -11,6 +11,7 @@ from typing import Any
 from ._errors import Closed, Gone, MillraceError
 from ._http import NOT_JSON, Http, encode
 from ._records import RawRecord, command_of, records, tail_of
+from ._turns import next_turn
 
 VALUE_BYTES_MAX = (1 << 20) - 64
 BUFFER_BYTES = 1 << 20
@@ -50,6 +51,7 @@ class Writer:
         self._error: Exception | None = None
         self._sender: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
+        self._turn: asyncio.Future[None] | None = None
 
     @property
     def values(self) -> list[Any]:
@@ -75,6 +77,7 @@ class Writer:
         """Stores the queued values, and closes the stream so that its followers end."""
         self._is_closing = True
         self._start()
+        self._hurry()
         return Wait(self.flush)
 
     async def flush(self) -> None:
@@ -87,9 +90,14 @@ class Writer:
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not self._error and not condition():
+            self._hurry()
             self._progress.clear()
             await self._progress.wait()
         self._raise_if_failed()
+
+    def _hurry(self) -> None:
+        if self._turn and not self._turn.done():
+            self._turn.set_result(None)
 
     def _start(self) -> None:
         if not self._sender and not self._error:
@@ -103,6 +111,11 @@ class Writer:
     async def _send_all(self) -> None:
         try:
             while not self._error and (self._pending or (self._is_closing and not self.closed)):
+                if not self._is_closing:
+                    self._turn = next_turn()
+                    # Wakes a caller that waits, which then ends the wait for the turn.
+                    self._progress.set()
+                    await self._turn
                 batch: list[RawRecord] = []
                 size = 0
                 while self._pending and len(batch) < BATCH_VALUES:
