@@ -6,7 +6,7 @@ import { buffer } from "node:stream/consumers";
 /**
  * A proxy for requests with whole bodies, in HTTP/1.1 or, for gRPC, in HTTP/2.
  *
- * `rule` gets `{ path, body }`, and may take its time. It returns nothing to pass the request on, "lose request",
+ * `rule` gets `{ path, headers, body }`, and may take its time. It returns nothing to pass the request on, "lose request",
  * "lose response", or the status of an HTML page to answer with.
  */
 export async function startProxy(target, { isGrpc = false } = {}) {
@@ -34,7 +34,7 @@ export async function startProxy(target, { isGrpc = false } = {}) {
     const left = new AbortController();
     response.on("close", () => left.abort());
     const body = await buffer(request);
-    const verdict = await proxy.rule({ path: request.url, body: body.toString("latin1") });
+    const verdict = await proxy.rule({ path: request.url, headers: request.headers, body: body.toString("latin1") });
     if (verdict === "lose request") throw new Error(verdict);
     if (typeof verdict === "number") {
       const headers = { "content-type": "text/html", location: "/sign-in" };

@@ -3,7 +3,7 @@
 // A record is a list with an action for each attempt, of which the last one repeats. The handler prints "start STREAM
 // ATTEMPT", obeys, and prints "done STREAM ATTEMPT". The actions are "ok", "fail", "hang", and these with seconds:
 // "sleep", "block" (without yielding), "alarm" and "retry". "bad-alarm" and "seconds" take seconds for milliseconds.
-// writers.js has more.
+// "stop" uses the option that stops a worker, and "fork" is Python's. writers.js has more.
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -22,6 +22,7 @@ async function refuses(world, env, message, { attemptsMax = 0, action = "ok" } =
   const rows = await world.rows();
   assert.deepEqual(new Set(rows.map((it) => it.next)), new Set([0]));
   assert.ok(rows.reduce((sum, it) => sum + it.attempts, 0) <= attemptsMax, JSON.stringify(rows));
+  return rows.filter((it) => it.attempts > 0).length;
 }
 
 export default [
@@ -138,6 +139,28 @@ export default [
       worker.process.kill("SIGTERM");
       assert.equal(await worker.exited(), 0);
       assert.deepEqual([(await world.row()).next, worker.lines("done")], [1, ["in/a 1"]]);
+    },
+  },
+  {
+    name: "the option to stop lets the handler finish, and ends the worker",
+    kinds: PACKAGES,
+    async run(world) {
+      await world.ask(["stop, sleep 1"]);
+      const worker = world.start({ OPTIONS: world.kind === "python" ? '{"stop": stop}' : "{signal: stop.signal}" });
+      assert.deepEqual([await worker.exited(), (await world.row()).next], [0, 1]);
+    },
+  },
+  {
+    name: "a handler's child process ends at SIGTERM, and appends as another producer",
+    kinds: ["python"],
+    async run(world) {
+      const [proxy, producers] = [await world.proxy(), new Set()];
+      proxy.rule = ({ headers }) => void (headers["producer-id"] && producers.add(headers["producer-id"]));
+      await world.durable("PUT", "out");
+      await world.ask(["fork"]);
+      const worker = world.start({ MILLRACE_ENDPOINTS: proxy.url });
+      await world.acknowledged();
+      assert.deepEqual([worker.lines("child"), producers.size], [["-15"], 2]);
     },
   },
   ...["lose request", "lose response"].map((verdict) => ({
@@ -264,13 +287,13 @@ export default [
     run: (world) => refuses(world, { S2_ENCRYPTION_KEY: `B${KEY.slice(1)}` }, /key/, { attemptsMax: 7 }),
   },
   {
-    name: "a token that cannot fence ends the worker after a few streams",
+    name: "a token that cannot fence ends the worker at the third stream",
     kinds: PACKAGES,
     async run(world) {
       const scope = { basins: { exact: world.basin }, streams: { prefix: "" }, ops: ["read", "append"] };
-      const env = { S2_ACCESS_TOKEN: (await world.api.issueToken(scope)).token };
+      const env = { S2_ACCESS_TOKEN: (await world.api.issueToken(scope)).token, OPTIONS: '{"concurrency": 1}' };
       await world.durable("PUT", "out");
-      await refuses(world, env, /fence/, { attemptsMax: 7, action: "write 1" });
+      assert.equal(await refuses(world, env, /fence/, { attemptsMax: 7, action: "write 1" }), 3);
     },
   },
   {

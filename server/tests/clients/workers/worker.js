@@ -10,6 +10,7 @@ import { Client, Retry } from "../../../../packages/typescript/src/index.ts";
 
 const { env } = process;
 const client = Client.fromEnv(env.BASIN, { timeoutSecs: Number(env.CALL_TIMEOUT ?? 60) });
+globalThis.stop = new AbortController();
 
 const write = (job, verb, count) =>
   job.writer("out", async (out) => {
@@ -41,6 +42,7 @@ async function handle(job) {
       if (verb === "fail") throw Object.assign(new Error(`private ${"😀".repeat(300)}\ud83d`), { name: "\ud83d" });
       // This must not count as success.
       if (verb === "hang") return once(job.signal, "abort");
+      if (verb === "stop") globalThis.stop.abort();
       if (verb === "sleep") await sleep(number * 1000);
       if (verb === "block") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, number * 1000);
       if (verb === "alarm") assert.ok(!job.reached(job.now + number * 1000));

@@ -2,15 +2,32 @@
 
 import asyncio
 import json
+import multiprocessing
 import os
 import re
+import signal
 import sys
 import time
 
-from millrace_client import Client, Retry
+from millrace_client import Client, Retry, _turns
 
 env = os.environ
 client = Client.from_env(env["BASIN"], timeout=float(env.get("CALL_TIMEOUT", 60)))
+stop = asyncio.Event()
+_turns.GAP_SECS = float(env.get("GAP_SECS", _turns.GAP_SECS))
+
+
+def child():
+    asyncio.run(client.append("out", "child"))
+    signal.raise_signal(signal.SIGTERM)
+
+
+async def fork():
+    await client.append("out", "parent")
+    process = multiprocessing.get_context("fork").Process(target=child)
+    process.start()
+    await asyncio.to_thread(process.join)
+    print("child", process.exitcode)
 
 
 async def write_slowly(out, number):
@@ -50,6 +67,10 @@ async def handle(job):
                     await asyncio.Event().wait()
                 except asyncio.CancelledError:
                     return  # This must not count as success.
+            elif verb == "stop":
+                stop.set()
+            elif verb == "fork":
+                await fork()
             elif verb == "sleep":
                 await asyncio.sleep(number)
             elif verb == "block":

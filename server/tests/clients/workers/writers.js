@@ -86,6 +86,20 @@ export default [
       assert.deepEqual(worker.lines("start"), ["in/a 1"]);
     },
   },
+  ...["write 100", "step 3", "burst 500"].map((action) => ({
+    name: `"${action}" sends only the batches that it waits for, while the turn of the others does not come`,
+    kinds: ["python"],
+    async run(world) {
+      const proxy = await world.proxy();
+      let batches = 0;
+      proxy.rule = (request) => void (isBatch(request) && batches++);
+      await begin(world, [action], { MILLRACE_ENDPOINTS: proxy.url, GAP_SECS: "3600" });
+      for (const _ of "123") await step(world);
+      await world.acknowledged();
+      assert.equal((await written(world)).length, Number(action.split(" ")[1]));
+      assert.ok(action !== "write 100" || batches === 2, `${batches} batches`);
+    },
+  })),
   {
     name: "a close whose response is lost succeeds",
     async run(world) {
