@@ -74,8 +74,8 @@ def interpret(response: httpx.Response, is_durable: bool, what: str) -> Any:
             return body
     fields = body if isinstance(body, dict) else {}
     code = next((it for it in CONDITIONS if it in fields), None) if status in (412, 416) else fields.get("code")
-    if status == 413:
-        code = code or "invalid"
+    if status == 413 and not code:
+        raise MillraceError(f"{what}: the request is too large, perhaps for a proxy (413)", "invalid")
     if not isinstance(code, str) or status < 400:
         raise Temporary(f"the response ({status}, {headers.get('content-type', 'empty')}) is not from Millrace")
     message, reason = fields.get("message", f"{code} ({status})"), fields.get("reason")
@@ -170,13 +170,17 @@ class Http:
         if not idle:
             idle.append(httpx.AsyncClient(headers=self._headers, verify=self._tls, trust_env=not self._is_local))
         client = idle.pop()
+        timeout = httpx.Timeout(limit, read=limit + wait)
         try:
-            timeout = httpx.Timeout(limit, read=limit + wait)
-            return await client.request(method, url, content=content, headers=headers, timeout=timeout)
-        finally:
-            idle.append(client)
-            if len(idle) > IDLE_CONNECTIONS_MAX:
-                await idle.popleft().aclose()
+            response = await client.request(method, url, content=content, headers=headers, timeout=timeout)
+        except (Exception, asyncio.CancelledError):
+            # A cancellation can leave the connection in the client's pool, busy for ever.
+            await asyncio.shield(client.aclose())
+            raise
+        idle.append(client)
+        if len(idle) > IDLE_CONNECTIONS_MAX:
+            await idle.popleft().aclose()
+        return response
 
     def _idle_clients(self) -> deque[httpx.AsyncClient]:
         """A connection belongs to one event loop, and a client may outlive its loop, as in tests."""

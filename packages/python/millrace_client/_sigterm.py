@@ -1,4 +1,4 @@
-"""One SIGTERM handler for any number of workers, beside that of a web server."""
+"""One SIGTERM handler for any number of workers. The signal has its earlier effect when they have all stopped."""
 
 import os
 import signal
@@ -14,15 +14,36 @@ EXIT_DELAY_SECS = 5
 _stops: set[Callable[[], None]] = set()
 _earlier: Any = None
 _is_received = False
+exit_is_scheduled = False
 
 
-def _handle(number: int, frame: FrameType | None) -> None:
+def _handle(_number: int, _frame: FrameType | None) -> None:
     global _is_received
     _is_received = True
     for stop in list(_stops):
         stop()
+    _pass_on()
+
+
+def _pass_on() -> None:
+    """Not earlier, because a handler such as Uvicorn's ends the process."""
+    global _is_received, exit_is_scheduled
+    if _stops or not _is_received:
+        return
+    _is_received = False
     if callable(_earlier):
-        _earlier(number, frame)
+        _earlier(signal.SIGTERM, None)
+    elif _earlier == signal.SIG_DFL:
+        exit_is_scheduled = True
+        timer = threading.Timer(EXIT_DELAY_SECS, _exit)
+        timer.daemon = True
+        timer.start()
+
+
+def _exit() -> None:
+    signal.raise_signal(signal.SIGTERM)
+    # Process 1 ignores that.
+    os._exit(128 + signal.SIGTERM)
 
 
 def _uninstall() -> None:
@@ -37,19 +58,18 @@ if hasattr(os, "register_at_fork"):
 
 @contextmanager
 def at_sigterm(stop: Callable[[], None]) -> Iterator[None]:
-    """Only the main thread can install a handler. If the signal would have ended the process, it still does, later."""
-    global _earlier, _is_received
+    """Only the main thread can install a handler."""
+    global _earlier
     is_main = threading.current_thread() is threading.main_thread()
     if is_main and not _stops and signal.getsignal(signal.SIGTERM) is not _handle:
-        _earlier, _is_received = signal.signal(signal.SIGTERM, _handle), False
+        _earlier = signal.signal(signal.SIGTERM, _handle)
     _stops.add(stop)
+    if _is_received:
+        stop()
     try:
         yield
     finally:
         _stops.discard(stop)
         if is_main and not _stops:
             _uninstall()
-            if _is_received and _earlier == signal.SIG_DFL:
-                timer = threading.Timer(EXIT_DELAY_SECS, signal.raise_signal, [signal.SIGTERM])
-                timer.daemon = True
-                timer.start()
+        _pass_on()

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Any
 
+from . import _sigterm
 from ._errors import MillraceError, Retry
 from ._http import Http, log, positive
 from ._job import Job
-from ._sigterm import at_sigterm
 
 Handler = Callable[[Job], Awaitable[object]]
 
@@ -24,6 +24,8 @@ CLAIMS_MAX = 8
 CLAIM_WAIT_SECS = 10
 # For a job that is on its way when the worker stops.
 CLAIM_GRACE_SECS = 0.5
+# Until the server has noticed that the claims are canceled.
+HANG_UP_SECS = 0.1
 # Kubernetes kills a process 30 seconds after SIGTERM.
 STOP_GRACE_SECS = 25
 LAST_REPORT_SECS = 3
@@ -65,6 +67,9 @@ def check_handler(handler: Handler) -> None:
 
 async def work(http: Http, queue: str, handler: Handler, options: Options, stop: asyncio.Event | None) -> None:
     check_handler(handler)
+    if _sigterm.exit_is_scheduled:
+        # A loop that restarts the worker must not claim more jobs.
+        return await asyncio.sleep(_sigterm.EXIT_DELAY_SECS)
     worker, loop, ended = Worker(http, queue, handler, options), asyncio.new_event_loop(), Future[None]()
 
     def run() -> None:
@@ -83,7 +88,7 @@ async def work(http: Http, queue: str, handler: Handler, options: Options, stop:
     threading.Thread(target=contextvars.copy_context().run, args=[run], name="millrace worker", daemon=True).start()
     running, stopped = asyncio.wrap_future(ended), asyncio.create_task((stop or asyncio.Event()).wait())
     stopped.add_done_callback(lambda _: notify(worker.stopping))
-    with at_sigterm(lambda: notify(worker.stopping)):
+    with _sigterm.at_sigterm(lambda: notify(worker.stopping)):
         try:
             await asyncio.shield(running)
         finally:
@@ -100,7 +105,7 @@ class Worker:
         self.handlers_loop = asyncio.get_running_loop()
         self.slots = asyncio.Semaphore(options.concurrency)
         self.jobs: set[asyncio.Task[None]] = set()
-        self.stopping, self.aborting = asyncio.Event(), asyncio.Event()
+        self.stopping, self.aborting, self.claims_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.error: Exception | None = None
         self.refused_streams: set[str] | None = set()
 
@@ -112,6 +117,7 @@ class Worker:
         for claimer in claimers:
             claimer.cancel()
         await asyncio.wait(claimers)
+        asyncio.get_running_loop().call_later(HANG_UP_SECS, self.claims_ended.set)
         finished = asyncio.gather(*self.jobs, return_exceptions=True)
         finished.add_done_callback(lambda _: self.aborting.set())
         await self.aborting.wait()
@@ -199,7 +205,9 @@ class Worker:
     async def run_job(self, job: Job, next_seq_num: int) -> None:
         if job.skipped:
             log.warning("%r: skipped %d records that were already removed", job.stream, job.skipped)
-        handling = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.call_handler(job), self.handlers_loop))
+        handling = asyncio.Future[None]()
+        if not self.aborting.is_set():
+            handling = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.call_handler(job), self.handlers_loop))
         lost, aborted = asyncio.create_task(self.keep_lease(job)), asyncio.create_task(self.aborting.wait())
         waits: list[asyncio.Future[Any]] = [handling, lost, aborted]
         done, pending = await asyncio.wait(waits, timeout=self.options.timeout, return_when="FIRST_COMPLETED")
@@ -211,6 +219,8 @@ class Worker:
             elif lost in done:
                 log.warning("%r: lost the lease, and canceled the handler: %s", job.stream, lost.result())
             elif aborted in done:
+                # Otherwise each of this worker's waiting claims would get the job, and cost it an attempt.
+                await self.claims_ended.wait()
                 await self.fail(job, "the worker stopped", retry_secs=0)
             else:
                 await self.fail(job, "the handler was canceled" if done else "the handler timed out")

@@ -46,7 +46,7 @@ class Writer:
         self._mark = ["writer", secrets.token_hex(8)]
         self._next = 0
         self._pending: deque[bytes] = deque()
-        self._pending_bytes = 0
+        self._queued_bytes = self._stored_bytes = 0
         self._is_closing = False
         self._error: Exception | None = None
         self._sender: asyncio.Task[None] | None = None
@@ -69,19 +69,23 @@ class Writer:
         if len(body) > VALUE_BYTES_MAX:
             raise ValueError(f"a value must be at most {VALUE_BYTES_MAX} bytes of JSON (got {len(body)})")
         self._pending.append(body)
-        self._pending_bytes += len(body)
+        self._queued_bytes += len(body)
         self._start()
-        return Wait(lambda: self._until(lambda: self._pending_bytes <= BUFFER_BYTES))
+        return Wait(lambda: self._until(lambda: self._queued_bytes - self._stored_bytes <= BUFFER_BYTES))
 
     def close(self) -> Awaitable[None]:
         """Stores the queued values, and closes the stream so that its followers end."""
         self._is_closing = True
         self._start()
         self._hurry()
-        return Wait(self.flush)
+        return Wait(self._drain)
 
     async def flush(self) -> None:
         """Returns when all values written so far are durable."""
+        queued = self._queued_bytes
+        await self._until(lambda: self._stored_bytes >= queued)
+
+    async def _drain(self) -> None:
         await self._until(lambda: self._sender is None)
 
     def _raise_if_failed(self) -> None:
@@ -128,7 +132,7 @@ class Writer:
                 closes = self._is_closing and not self._pending
                 await self._append([*batch, CLOSE] if closes else batch)
                 self.closed = closes
-                self._pending_bytes -= size
+                self._stored_bytes += size
                 self._progress.set()
         except Exception as error:
             self._stop(error)
@@ -171,9 +175,13 @@ class Writer:
 
     async def _take_over(self, confirm: Callable[[], Awaitable[object]] | None) -> None:
         http, name = self._http, self._name
-        if (await http.probe(name)).body != []:
+        state = await http.probe(name)
+        if state.body != []:
             raise MillraceError(f"stream {name!r}: {NOT_JSON}", "invalid")
         try:
+            # At a quota, the fence would get another error.
+            if "stream-closed" in state.headers:
+                raise Closed(f"stream {name!r} is closed", "invalid", "stream_closed")
             # With `match_seq_num`, this would starve while the predecessor keeps writing.
             fence = {"records": [{"headers": [["", "fence"]], "body": self._token}]}
             self._next = (await http.request("POST", http.s2(name, "/records"), fence)).body["end"]["seq_num"]
@@ -204,9 +212,9 @@ async def open_writer(
         except Exception:
             # The block's last values may tell the readers why it failed.
             with suppress(MillraceError):
-                await writer.flush()
+                await writer._drain()
             raise
-        await writer.flush()
+        await writer._drain()
     except Exception as error:
         # A job that is retried after its answer was finished or canceled must succeed, also if it uses a TaskGroup.
         closed = writer._error if isinstance(writer._error, Closed) else None

@@ -3,30 +3,41 @@
 type Process = {
   pid: number;
   env?: Record<string, string | undefined>;
-  on?(signal: "SIGTERM", listener: () => void): void;
+  prependListener?(signal: "SIGTERM", listener: () => void): void;
   off(signal: "SIGTERM", listener: () => void): void;
   listenerCount(signal: "SIGTERM"): number;
   kill(pid: number, signal: "SIGTERM"): void;
+  exit(status: number): void;
 };
 
 const { process } = globalThis as { process?: Process };
 /** For the program's own cleanup, after its last worker has stopped. */
-const EXIT_DELAY_MS = 5000;
+export const EXIT_DELAY_MS = 5000;
+export let exitIsScheduled = false;
+let workers = 0;
 
 export const env = (name: string): string | undefined => process?.env?.[name]?.trim() || undefined;
 
 /** Returns the function that stops listening. If the signal would have ended the process, it still does, later. */
 export function atSigterm(stop: () => void): () => void {
-  let isReceived = false;
+  let mustExit = false;
   const listener = () => {
-    isReceived = true;
+    mustExit = process?.listenerCount("SIGTERM") === workers;
     stop();
   };
-  if (!process?.on) return () => {};
-  process.on("SIGTERM", listener);
+  if (!process?.prependListener) return () => {};
+  // In front, because a listener of `once` is removed before it is called.
+  process.prependListener("SIGTERM", listener);
+  workers++;
   return () => {
     process.off("SIGTERM", listener);
-    if (!isReceived || process.listenerCount("SIGTERM") > 0) return;
-    Object(setTimeout(() => process.kill(process.pid, "SIGTERM"), EXIT_DELAY_MS)).unref?.();
+    if (--workers > 0 || !mustExit) return;
+    exitIsScheduled = true;
+    const exit = () => {
+      process.kill(process.pid, "SIGTERM");
+      // Process 1 ignores that.
+      process.exit(143);
+    };
+    Object(setTimeout(exit, EXIT_DELAY_MS)).unref?.();
   };
 }

@@ -77,7 +77,8 @@ export async function interpret(response: Response, isDurable: boolean, what: st
   if (typeof code !== "string" || status < 400) {
     throw new Temporary(`the response (${status}, ${headers.get("content-type") ?? "empty"}) is not from Millrace`);
   }
-  const message = body?.message ?? `${code} (${status})`;
+  const message =
+    body?.message ?? `${status === 413 ? "the request is too large, perhaps for a proxy" : code} (${status})`;
   if (isTemporaryStatus(status) || code === "transaction_conflict") {
     throw new Temporary(message, Number(headers.get("retry-after-ms")));
   }

@@ -3,7 +3,7 @@
 import { finished, MillraceError, Retry, WrongHandler } from "./errors.ts";
 import { type Http, positive, warn } from "./http.ts";
 import { type Claimed, createJob, type Job, type Requests } from "./job.ts";
-import { atSigterm } from "./process.ts";
+import { atSigterm, EXIT_DELAY_MS, exitIsScheduled } from "./process.ts";
 import { type Json, sleep, within } from "./response.ts";
 
 export type Handler<T = Json> = (job: Job<T>) => Promise<unknown>;
@@ -76,6 +76,8 @@ export class Worker<T> {
   async run(): Promise<void> {
     const { signal, concurrency } = this.#options;
     if (signal?.aborted) return;
+    // A loop that restarts the worker must not claim more jobs.
+    if (exitIsScheduled) return sleep(EXIT_DELAY_MS);
     const stop = () => this.#stopping.abort();
     const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     signal?.addEventListener("abort", stop);

@@ -47,10 +47,10 @@ export async function withWriter<T>(
       await finished(body(writer));
     } catch (error) {
       // The last values may tell the readers why it failed.
-      await writer.flush().catch(() => {});
+      await writer.drain().catch(() => {});
       throw error;
     }
-    await writer.flush();
+    await writer.drain();
     writer.isOver = true;
   } catch (error) {
     // A job that is retried after its answer was finished or canceled must succeed.
@@ -74,7 +74,8 @@ class FencedWriter<T> implements Writer<T> {
   readonly #pending: { body: string; bytes: number }[] = [];
   readonly #values: T[] = [];
   #isTrimmed = false;
-  #pendingBytes = 0;
+  #queuedBytes = 0;
+  #storedBytes = 0;
   #next = 0;
   #isClosing = false;
   /** The append in progress. It never rejects. */
@@ -95,23 +96,28 @@ class FencedWriter<T> implements Writer<T> {
   // Only a mistake of the caller throws at once. In an event listener, that ends the process.
   write(value: T): Promise<void> {
     if (this.#isClosing || this.isOver) throw new Error("write() was called after close(), or after the callback");
-    if (this.error || this.#signal.aborted) return this.flush();
+    if (this.error || this.#signal.aborted) return this.drain();
     const body = encode(value);
     const bytes = new TextEncoder().encode(body).length;
     if (bytes > VALUE_BYTES_MAX) {
       throw new RangeError(`a value must be at most ${VALUE_BYTES_MAX} bytes of JSON (got ${bytes})`);
     }
     this.#pending.push({ body, bytes });
-    this.#pendingBytes += bytes;
-    return this.#sendUntil(() => this.#pendingBytes <= BUFFER_BYTES);
+    this.#queuedBytes += bytes;
+    return this.#sendUntil(() => this.#queuedBytes - this.#storedBytes <= BUFFER_BYTES);
   }
 
   close(): Promise<void> {
     this.#isClosing = true;
-    return this.flush();
+    return this.drain();
   }
 
   flush(): Promise<void> {
+    const queued = this.#queuedBytes;
+    return this.#sendUntil(() => this.#storedBytes >= queued);
+  }
+
+  drain(): Promise<void> {
     return this.#sendUntil(() => false);
   }
 
@@ -154,7 +160,7 @@ class FencedWriter<T> implements Writer<T> {
     const closes = this.#isClosing && this.#pending.length === 0;
     await this.#append(closes ? [...batch, CLOSE] : batch);
     this.closed = closes;
-    this.#pendingBytes -= size;
+    this.#storedBytes += size;
   }
 
   #post(body: object) {
@@ -198,8 +204,12 @@ class FencedWriter<T> implements Writer<T> {
   }
 
   async takeOver(confirm: Fence["confirm"]): Promise<void> {
-    if (!(await this.#http.probe(this.#name, this.#signal)).body) {
-      throw new MillraceError(`stream "${this.#name}": ${NOT_JSON}`, "invalid");
+    const state = await this.#http.probe(this.#name, this.#signal);
+    if (!state.body) throw new MillraceError(`stream "${this.#name}": ${NOT_JSON}`, "invalid");
+    // At a quota, the fence would get another error.
+    if (state.headers.has("stream-closed")) {
+      this.error = new Closed(`stream "${this.#name}" is closed`, "invalid", "stream_closed");
+      throw this.error;
     }
     // With `match_seq_num`, this would starve while the predecessor keeps writing.
     const { body } = await this.#post({ records: [{ headers: [["", "fence"]], body: this.#token }] }).catch((error) => {

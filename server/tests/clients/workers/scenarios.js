@@ -3,7 +3,7 @@
 // A record is a list with an action for each attempt, of which the last one repeats. The handler prints "start STREAM
 // ATTEMPT", obeys, and prints "done STREAM ATTEMPT". The actions are "ok", "fail", "hang", and these with seconds:
 // "sleep", "block" (without yielding), "alarm" and "retry". "bad-alarm" and "seconds" take seconds for milliseconds.
-// "stop" uses the option that stops a worker, and "fork" is Python's. writers.js has more.
+// "stop" uses the option that stops a worker, and "fork", "cancel" and "turns" are Python's. writers.js has more.
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -141,6 +141,54 @@ export default [
       assert.deepEqual([(await world.row()).next, worker.lines("done")], [1, ["in/a 1"]]);
     },
   },
+  {
+    name: "Ctrl-C costs a job one attempt",
+    kinds: ["python"],
+    async run(world) {
+      await world.ask(["hang"]);
+      const worker = world.start({ OPTIONS: '{"concurrency": 10}' });
+      await worker.printed(/start/);
+      await sleep(1000);
+      worker.process.kill("SIGINT");
+      await worker.exited();
+      assert.deepEqual([worker.lines("start").length, (await world.row()).attempts], [1, 1]);
+    },
+  },
+  {
+    name: "the program's own handler of SIGTERM ends it, after the job",
+    kinds: PACKAGES,
+    async run(world) {
+      await world.ask(["sleep 2"]);
+      const worker = world.start({ OWN_HANDLER: "1" });
+      await worker.printed(/start/);
+      worker.process.kill("SIGTERM");
+      assert.deepEqual([await worker.exited(), (await world.row()).next], [7, 1]);
+    },
+  },
+  {
+    name: "SIGTERM ends a program that restarts its worker",
+    kinds: PACKAGES,
+    async run(world) {
+      await world.ask(["ok"]);
+      const worker = world.start({ RESTARTS: "1" });
+      await world.acknowledged();
+      worker.process.kill("SIGTERM");
+      await worker.printed(/^returned/m);
+      await world.ask(["ok"]);
+      assert.deepEqual([await worker.exited(), worker.lines("start").length], ["SIGTERM", 1]);
+    },
+  },
+  ...Object.entries({ "canceled calls leak no sockets": "cancel", "nobody waits long for a turn": "turns" }).map(
+    ([name, action]) => ({
+      name,
+      kinds: ["python"],
+      async run(world) {
+        await world.ask([action]);
+        world.start();
+        assert.equal((await world.row((it) => it.attempts + it.next > 0)).error, null);
+      },
+    }),
+  ),
   {
     name: "the option to stop lets the handler finish, and ends the worker",
     kinds: PACKAGES,

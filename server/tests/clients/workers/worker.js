@@ -33,6 +33,15 @@ const write = (job, verb, count) =>
     console.log("closed");
   });
 
+const chatter = (job) =>
+  job.writer("out", async (out) => {
+    let isFlushed = false;
+    const again = () => isFlushed || setImmediate(again, out.write(0));
+    again();
+    await out.flush();
+    isFlushed = true;
+  });
+
 async function handle(job) {
   console.log(`start ${job.stream} ${job.attempt}`);
   for (const actions of job.values) {
@@ -42,6 +51,7 @@ async function handle(job) {
       if (verb === "fail") throw Object.assign(new Error(`private ${"😀".repeat(300)}\ud83d`), { name: "\ud83d" });
       // This must not count as success.
       if (verb === "hang") return once(job.signal, "abort");
+      if (verb === "chatter") await chatter(job);
       if (verb === "stop") globalThis.stop.abort();
       if (verb === "sleep") await sleep(number * 1000);
       if (verb === "block") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, number * 1000);
@@ -87,5 +97,9 @@ if (env.CALLS) {
   if (env.SERVER) setInterval(() => {}, 1000);
   if (env.LOGS_REJECTIONS) process.on("unhandledRejection", console.error);
   const more = runInThisContext(`(${env.OPTIONS ?? "{}"})`);
-  await client.work("jobs", handlers[env.HANDLER ?? "handle"], { ...options, ...more });
+  if (env.OWN_HANDLER) process.once("SIGTERM", () => setTimeout(process.exit, 10_000, 7));
+  do {
+    await client.work("jobs", handlers[env.HANDLER ?? "handle"], { ...options, ...more });
+    console.log("returned");
+  } while (env.RESTARTS);
 }

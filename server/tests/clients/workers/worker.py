@@ -1,6 +1,7 @@
 """The Python worker of scenarios.js, which describes the records that its handler obeys. CALLS=1 serves calls.js."""
 
 import asyncio
+import gc
 import json
 import multiprocessing
 import os
@@ -28,6 +29,28 @@ async def fork():
     process.start()
     await asyncio.to_thread(process.join)
     print("child", process.exitcode)
+
+
+async def cancel():
+    before = len(os.listdir("/dev/fd"))
+    for number in range(400):
+        call = asyncio.create_task(client.read("missing", missing_ok=True))
+        for _ in range(number % 40):
+            await asyncio.sleep(0)
+        call.cancel()
+        await asyncio.wait([call])
+    gc.collect()
+    await asyncio.sleep(0.1)
+    assert len(os.listdir("/dev/fd")) < before + 8
+
+
+async def chatter(job):
+    async with job.writer("out") as out:
+        out.write(0)
+        flushing = asyncio.create_task(out.flush())
+        while not flushing.done():
+            await out.write(0)
+            await asyncio.sleep(0)
 
 
 async def write_slowly(out, number):
@@ -69,6 +92,13 @@ async def handle(job):
                     return  # This must not count as success.
             elif verb == "stop":
                 stop.set()
+            elif verb == "cancel":
+                await cancel()
+            elif verb == "chatter":
+                await chatter(job)
+            elif verb == "turns":
+                _turns.GAP_SECS = 1
+                await asyncio.gather(*(_turns.next_turn() for _ in range(1000)))
             elif verb == "fork":
                 await fork()
             elif verb == "sleep":
@@ -133,4 +163,9 @@ else:
     working = client.work("jobs", handlers[env.get("HANDLER", "handle")], **options | eval(env.get("OPTIONS", "{}")))
     if "SERVER" in env:
         asyncio.new_event_loop().run_until_complete(beside_a_server(working))
+    if "OWN_HANDLER" in env:
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
     asyncio.run(working)
+    while "RESTARTS" in env:
+        print("returned")
+        asyncio.run(client.work("jobs", handle))

@@ -5,6 +5,8 @@
 //   forget COUNT  the same, but the handler only sleeps meanwhile
 //   step COUNT    each one when `steps` has more values than that, and flushes it
 //   burst COUNT   with 5 kB of text each, and without awaiting anything that can be left out
+//
+// "chatter" flushes while another task keeps writing.
 
 import assert from "node:assert/strict";
 import { until } from "./world.js";
@@ -101,6 +103,13 @@ export default [
     },
   })),
   {
+    name: "a flush does not wait for later values",
+    async run(world) {
+      await begin(world, ["chatter"]);
+      await world.acknowledged();
+    },
+  },
+  {
     name: "a close whose response is lost succeeds",
     async run(world) {
       const proxy = await world.proxy();
@@ -137,8 +146,12 @@ export default [
   {
     name: "a job that is retried after its answer was finished succeeds",
     async run(world) {
-      await begin(world, ["write 5, fail", "write 9", "hang"]);
+      const proxy = await world.proxy();
+      let fences = 0;
+      proxy.rule = (request) => void (isFence(request) && fences++);
+      await begin(world, ["write 5, fail", "write 9", "hang"], { MILLRACE_ENDPOINTS: proxy.url });
       await isExact(world, 5);
+      assert.equal(fences, 1, "a quota would refuse another");
     },
   },
   {
