@@ -8,7 +8,7 @@ ARGS ?=
 # The `millrace` to package, measure or test; empty to build it. `make dist` takes one per architecture: PROGRAM=a:b
 PROGRAM ?=
 # For `make build` and `make dist`. On x86-64, it can also be arm64 or "amd64 arm64".
-HOST_ARCH := $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
+HOST_ARCH := $(if $(filter aarch64 arm64,$(shell uname -m)),arm64,amd64)
 ARCH = $(HOST_ARCH)
 # For `make night`.
 HOURS ?= 8

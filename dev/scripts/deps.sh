@@ -78,6 +78,10 @@ want() {
   case "$1" in
     build)
       check_rust
+      if [ "$(uname)" = Darwin ]; then
+        xcode-select -p > /dev/null 2>&1 || { missing+=("Xcode's command line tools"); packages+=(xcode); }
+        return
+      fi
       if ! echo '#include <concepts>' | "${CXX:-c++}" -std=c++20 -E -x c++ - > /dev/null 2>&1 || ! has ar || ! has strip; then
         missing+=("a C++20 compiler and binutils")
         packages+=(g++)
@@ -147,7 +151,7 @@ want() {
 
 [ $# -gt 0 ] || set -- build
 for group in "$@"; do want "$group"; done
-list=$(printf '%s, ' "${missing[@]}")
+list=$(printf '%s, ' "${missing[@]:-}")
 list=${list%, }
 
 if [ -n "$rust_problem" ]; then
@@ -159,6 +163,7 @@ fi
 if ! has apt-get; then
   cat >&2 <<TEXT
 deps.sh: missing: $list.
+  macOS:   xcode-select --install; only "make run" and "make test" are meant for it
   Fedora:  dnf install gcc-c++ clang-libs clang-devel make python3 curl openssl git ShellCheck chromium
   Arch:    pacman -S gcc clang make python curl openssl git shellcheck chromium
   Alpine:  apk add bash g++ clang-libclang clang-headers make python3 py3-pip curl openssl git shellcheck chromium

@@ -4,6 +4,8 @@
 #   dev/scripts/env.sh cargo …      run Cargo, or another function of this file, in the repository's root
 #   source dev/scripts/env.sh       define them in your own shell
 #
+# `make run` and `make test` also work on macOS. So this file, deps.sh and test.sh keep to Bash 3.2 and POSIX tools.
+#
 # Variables that are already set are left alone:
 #   MILLRACE_CACHE      default: ${XDG_CACHE_HOME:-$HOME/.cache}/millrace
 #   CARGO_TARGET_DIR    default: $MILLRACE_CACHE/target, outside the working copy
@@ -27,6 +29,8 @@ ONE_CRATE=(--locked --no-default-features -p millrace-features)
 
 # Cargo, with the RocksDB archive for the profile that the arguments select. The archive is built if it is missing.
 cargo() {
+  # On macOS, the crate compiles RocksDB itself. With `command`, Bash 3.2 would exit at a failure even inside an `if`.
+  [ "$(uname)" != Darwin ] || { env cargo "$@"; return; }
   local kind=dev rocksdb="$MILLRACE_ROOT/dev/scripts/rocksdb.sh" options=" $* "
   case "${options%% -- *} " in
     *" --debug "*) ;;

@@ -355,5 +355,18 @@ part_arm() { ## A cross build for ARM64 and its packages under QEMU, also on dat
   dev/scripts/dist/check.sh "$work/dist" arm
 }
 
+part_macos() { ## The code and its tests compile for macOS, and its paths pass the store and crash tests on Linux
+  no_arguments "$@"
+  command -v micromamba > /dev/null || skip "needs micromamba"
+  dev/scripts/deps.sh build
+  dev/scripts/macos-scripts.sh
+  local clippy=(dev/scripts/macos-cross.sh clippy --locked --workspace --exclude millrace-sim)
+  "${clippy[@]}" --all-targets -- -D warnings
+  "${clippy[@]}" --test '*' -- -D warnings
+  local portable=(dev/scripts/test.sh --features millrace-server-base/portable)
+  "${portable[@]}" -p millrace-wal -p millrace-server-base --lib -- zone:: socket:: env::
+  "${portable[@]}" --test process crash::
+}
+
 declare -F "part_${1:-}" > /dev/null || { echo "parts.sh: no part named \"${1:-}\"; see make verify ARGS=--list" >&2; exit 2; }
 "part_$1" "${@:2}"

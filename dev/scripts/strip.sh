@@ -9,7 +9,10 @@ dir=$1
 mkdir -p "$dir/stripped"
 cd "$dir/stripped"
 # Cargo's own copy stays as it is, or the next build would take it for damaged.
-if [ ! millrace -nt ../millrace ]; then
+if [ "$(uname)" = Darwin ]; then
+  # Its debug information is in other files already.
+  rm -f millrace && cp ../millrace millrace
+elif [ ! millrace -nt ../millrace ]; then
   "${OBJCOPY:-objcopy}" --only-keep-debug ../millrace millrace.debug
   "${OBJCOPY:-objcopy}" --strip-all --add-gnu-debuglink=millrace.debug ../millrace millrace.new
   mv millrace.new millrace

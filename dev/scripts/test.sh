@@ -11,11 +11,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 dev/scripts/deps.sh build
 source dev/scripts/env.sh
 
+[ $# -gt 0 ] || set -- --tests
 build=("${DEV_BUILD[@]}")
+# The simulator replaces functions of Linux's C library.
+[ "$(uname)" != Darwin ] || build+=(--exclude millrace-sim)
 case " $* " in
   *" -p"* | *" --package"*) build=("${ONE_CRATE[@]}") ;;
 esac
-[ $# -gt 0 ] || set -- --tests
 if [[ " $* " == *" --tests "* && " $* " == *" --test "* ]]; then
   echo "test.sh: Cargo ignores --test beside --tests; run them separately" >&2
   exit 2
@@ -24,8 +26,10 @@ fi
 [[ " $* " != *" --test jepsen "* ]] || with_commit build_dev
 
 # Many tests mostly wait, so run more of them than there are cores.
-threads=$(($(nproc) + 4))
+threads=$(($(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN) + 4))
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads}
+# macOS starts with 256.
+[ "$(ulimit -Sn)" = unlimited ] || [ "$(ulimit -Sn)" -ge 1024 ] || ulimit -Sn 10240
 
 if [[ " $* " != *" --doc "* ]] && cargo nextest --version > /dev/null 2>&1; then
   with_commit cargo nextest run "${build[@]}" "$@"

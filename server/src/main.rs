@@ -3,7 +3,7 @@
 // These macros panic if the stream is closed or full. Use `output`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod allocator;
 mod banner;
 mod completions;
@@ -13,6 +13,8 @@ mod dev;
 mod dev_cluster;
 mod dev_locations;
 mod environment;
+#[cfg(target_os = "macos")]
+mod full_sync;
 mod health;
 mod help;
 mod hints;

@@ -1,17 +1,16 @@
 //! The limit of open files: raises it, and divides it so that connections cannot take the descriptors that storage needs.
 
 use millrace_server_node::config::NodeConfig;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// Storage, metadata and outgoing connections get a quarter of the limit, up to this many. The metadata
 /// databases bound their own open files to half of that.
 const RESERVE_MAX: usize = 4096;
 
-/// Raises the soft limit to the hard limit. If that fails, [`fit`] goes by the limit that stays.
+/// Raises the soft limit to the hard limit, or on macOS to `kern.maxfilesperproc`. If that fails, [`fit`] goes by the
+/// limit that stays.
 pub fn raise() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let current = maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    let _ = rlimit::increase_nofile_limit(u64::MAX);
 }
 
 /// Lowers the node's limits on connections to what the process can open.

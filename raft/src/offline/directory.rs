@@ -19,7 +19,7 @@ use super::draft::{Draft, copy_rows};
 use crate::codec::log::log_id_at;
 use crate::error::MetaError;
 use crate::store::blocking::Blocking;
-use crate::store::dir::{MetaDir, Owner, beside, names_in, remove_if_there, sync_parent};
+use crate::store::dir::{FINDER_FILE, MetaDir, Owner, beside, names_in, remove_if_there, sync_parent};
 use crate::store::log::LogStore;
 use crate::store::machine::Machine;
 
@@ -43,6 +43,8 @@ impl Draft {
         let part = beside(dir, ".part");
         remove_if_there(&part)?;
         self.fill(&part, founder)?;
+        // If it stays, the rename fails.
+        let _ = std::fs::remove_file(dir.join(FINDER_FILE));
         std::fs::rename(&part, dir).map_err(|error| StoreError::io("move the metadata into place", error))?;
         Ok(sync_parent(dir)?)
     }

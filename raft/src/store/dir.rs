@@ -232,13 +232,17 @@ pub fn sync_parent(path: &Path) -> Result<(), StoreError> {
     sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
-/// Names in a directory, in order.
+/// macOS's Finder puts this file into any directory that it shows.
+pub const FINDER_FILE: &str = ".DS_Store";
+
+/// Names in a directory, in order, without [`FINDER_FILE`].
 pub fn names_in(path: &Path) -> Result<Vec<String>, StoreError> {
     let read = || -> std::io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(path)? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
+        names.retain(|name| name != FINDER_FILE);
         names.sort();
         Ok(names)
     };

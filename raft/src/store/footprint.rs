@@ -130,8 +130,6 @@ pub fn release_preallocated(database: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::{FallocateFlags, fallocate};
-
     use super::*;
 
     #[test]
@@ -153,8 +151,11 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn preallocated_space_is_released_and_the_content_stays() {
+        use rustix::fs::{FallocateFlags, fallocate};
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("000004.log");
         fs::write(&path, "entries").unwrap();

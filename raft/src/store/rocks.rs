@@ -239,6 +239,7 @@ mod tests {
         db.ingest_external_file_opts(&ingest, paths).unwrap();
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn a_database_keeps_a_bounded_number_of_files_open() {
         let (dir, most) = (tempfile::tempdir().unwrap(), open_files_max() as u32);

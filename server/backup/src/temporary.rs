@@ -75,6 +75,7 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn a_missing_directory_behind_a_link_is_on_the_mount_of_its_parent() {
         let dir = tempfile::tempdir().unwrap();

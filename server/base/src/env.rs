@@ -164,8 +164,7 @@ impl Ambient for SystemAmbient {
     }
 
     fn boot(&self) -> Duration {
-        let at = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Duration::new(at.tv_sec.unsigned_abs(), at.tv_nsec.unsigned_abs() as u32)
+        crate::platform::since_boot()
     }
 
     fn random_u128(&self) -> u128 {
@@ -293,7 +292,8 @@ impl Network for TcpNetwork {
 impl Listener for tokio::net::TcpListener {
     async fn accept(&self) -> io::Result<(BoxedIo, SocketAddr)> {
         let (stream, peer) = tokio::net::TcpListener::accept(self).await?;
-        stream.set_nodelay(true)?;
+        // On macOS it fails if the peer has reset the connection, which is no reason to pause the listener.
+        let _ = stream.set_nodelay(true);
         // Some sandboxes lack this option. Connections work without it.
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);

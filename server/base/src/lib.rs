@@ -13,6 +13,7 @@ pub mod limits;
 pub mod memory;
 pub mod metrics;
 pub mod patience;
+mod platform;
 pub mod prefixes;
 pub mod process;
 mod race;

@@ -1,12 +1,14 @@
 //! Sockets in the file system, through which a node is reached by its owner alone.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixSocket};
+
+pub use crate::platform::Shortcut;
+use crate::platform::short_path;
 
 /// Bytes of a path that fits into an address.
 const PATH_LEN_MAX: usize = 100;
@@ -31,13 +33,12 @@ pub fn is_served(path: &Path) -> bool {
     address(path).is_ok_and(|(address, _dir)| std::os::unix::net::UnixStream::connect(address).is_ok())
 }
 
-/// The path, or a shorter one that leads there while the directory is open.
-pub fn address(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
+/// The path, or a shorter one that leads there while the second value lives.
+pub fn address(path: &Path) -> io::Result<(PathBuf, Option<Shortcut>)> {
     match (path.parent(), path.file_name()) {
         (Some(dir), Some(name)) if path.as_os_str().len() > PATH_LEN_MAX => {
-            let dir = File::open(dir)?;
-            let through = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string());
-            Ok((through.join(name), Some(dir)))
+            let (short, shortcut) = short_path(dir)?;
+            Ok((short.join(name), Some(shortcut)))
         }
         _ => Ok((path.to_owned(), None)),
     }

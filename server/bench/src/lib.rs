@@ -68,6 +68,10 @@ pub struct Console {
 /// Runs the plan and prints the result. `Err` if an endpoint failed or broke a promise; the results of the rounds
 /// before that are printed all the same.
 pub async fn run(plan: Plan, console: Console) -> Result<()> {
+    anyhow::ensure!(
+        cfg!(target_os = "linux"),
+        "this command needs Linux to measure CPU time and memory"
+    );
     let progress = Progress::stderr(console.note);
     let measured = measure(&plan, &progress).await;
     progress.clear();

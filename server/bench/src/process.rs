@@ -121,6 +121,7 @@ mod tests {
         assert_eq!(parse_peak("Name:\tx\n"), None);
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn this_process_can_be_measured() {
         let own = Process::of(std::process::id()).unwrap();

@@ -207,7 +207,10 @@ fn must_be_unused(path: &Path) -> Result<(), RestoreError> {
         let entry = entry.map_err(|cause| unusable(path, &cause))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_empty = || fs::read_dir(entry.path()).is_ok_and(|mut entries| entries.next().is_none());
-        if name != "lock" && name != "lost+found" && !name.starts_with(SCRATCH_PREFIX) && !is_empty() {
+        if !["lock", "lost+found", ".DS_Store"].contains(&name.as_str())
+            && !name.starts_with(SCRATCH_PREFIX)
+            && !is_empty()
+        {
             let path = path.to_owned();
             return Err(RestoreError::DirectoryInUse { path, name });
         }

@@ -1,6 +1,5 @@
 //! The HTTP client of the operator commands, for a node's URL, its local socket or its cluster port.
 
-use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ enum Transport {
         /// What to tell the operator when a request gets no response.
         unreachable: String,
         /// Keeps the address of a socket with a long path valid.
-        _socket_dir: Option<File>,
+        _socket_dir: Option<socket::Shortcut>,
     },
     Cluster(Box<client::Client>),
 }

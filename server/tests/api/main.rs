@@ -1,5 +1,6 @@
 //! Tests of a standalone node in this process: through HTTP, gRPC, our client, S2's SDK and the frontend itself.
 
+#[cfg(target_os = "linux")]
 mod bench;
 #[path = "../cell/mod.rs"]
 mod cell;

@@ -11,6 +11,8 @@ use millrace_server_node::config::Settings;
 use millrace_server_node::node::Ended;
 use millrace_server_service::operations::Frontend;
 use millrace_wal::ZoneStore;
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +34,11 @@ pub struct TestNode {
 pub(super) fn process_dir() -> std::path::PathBuf {
     let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-nodes");
     for left in std::fs::read_dir(&all).into_iter().flatten().flatten() {
-        if !Path::new("/proc").join(left.file_name()).exists() {
+        let owner = left
+            .file_name()
+            .to_str()
+            .and_then(|id| Pid::from_raw(id.parse().ok()?));
+        if owner.is_none_or(|id| test_kill_process(id) == Err(Errno::SRCH)) {
             // Another process may be at it too.
             let _ = std::fs::remove_dir_all(left.path());
         }

@@ -25,9 +25,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use rustix::fs::{fsync, statfs};
 
 use super::local::explain;
+use super::platform::FileSystem;
 use super::{
     Blocking, CreateOutcome, DiskOptions, DiskStore, Leftover, LocalStore, LogSettings, Payload, ReadRange,
     StoreError, ZoneStore, check_prefix,
@@ -48,18 +48,6 @@ const FILE_BYTES: u64 = 32 << 20;
 const PAGE: usize = if cfg!(test) { 1 } else { 1000 };
 /// Chunks that are made files at a time.
 const MOVED_AT_ONCE: usize = 16;
-/// File systems that no other machine uses at the same time, so that a lock keeps everybody out: ext4, XFS, Btrfs, ZFS,
-/// F2FS, bcachefs, tmpfs, and overlays.
-const LOCAL_FILE_SYSTEMS: [u32; 8] = [
-    0xef53,
-    0x5846_5342,
-    0x9123_683e,
-    0x2fc1_2fc1,
-    0xf2f5_2010,
-    0xca45_1a4e,
-    0x0102_1994,
-    0x794c_7630,
-];
 
 /// What a process does with a store that is a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -203,9 +191,8 @@ pub(super) fn lock(root: &Path, alone: bool) -> Result<Locked, StoreError> {
 
 /// Whether a lock on the directory keeps all others out, wherever they run. Fails if there is a log all the same.
 fn is_alone(root: &Path, has_log: bool) -> Result<bool, StoreError> {
-    let file_system = statfs(root).map_err(|error| explain(&root.display(), error.into()))?;
-    // Its type is not equally wide everywhere.
-    let is_local = LOCAL_FILE_SYSTEMS.contains(&(file_system.f_type as u32));
+    let FileSystem { is_local, .. } =
+        FileSystem::of(root).map_err(|error| explain(&root.display(), error))?;
     if has_log && !is_local {
         Err(StoreError::Invalid(format!(
             "{}: its log was written on another file system, and locks on this one may not exclude other \
@@ -363,7 +350,7 @@ impl ZoneStore for LoggedStore {
             let gone = root.join(GONE_DIR);
             let _ = fs::remove_dir_all(&gone);
             fs::rename(root.join(LOG_DIR), gone)?;
-            Ok(fsync(File::open(&root)?)?)
+            File::open(&root)?.sync_all()
         });
         let renamed = renamed
             .await

@@ -24,6 +24,7 @@ mod memory;
 mod object;
 mod open;
 mod payload;
+mod platform;
 mod preflight;
 mod salvage;
 mod shaped;

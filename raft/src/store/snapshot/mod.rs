@@ -262,3 +262,17 @@ fn sync_file(path: &Path) -> Result<(), StoreError> {
         .and_then(|file| file.sync_all())
         .map_err(|error| StoreError::io("sync snapshot", error))
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_metadata::version::VERSION_MAX;
+
+    use super::*;
+
+    #[test]
+    fn a_file_of_the_finder_is_not_taken_for_a_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(".DS_Store"), "").unwrap();
+        assert!(Snapshot::newest(dir.path(), VERSION_MAX).unwrap().is_none());
+    }
+}

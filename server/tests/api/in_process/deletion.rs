@@ -117,6 +117,7 @@ async fn a_deletion_that_meets_a_rest_is_finished() {
 }
 
 /// As many as `MILLRACE_STREAMS` says; usually a few more than one step takes. Prints what it cost.
+#[cfg_attr(target_os = "macos", ignore = "needs /proc")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_basin_of_many_streams_goes_while_others_are_served() {
     const CREATES: usize = 64;

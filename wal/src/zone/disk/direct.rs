@@ -2,12 +2,9 @@
 //! the kernel's would only take memory from others, and time to be filled.
 
 use std::cell::RefCell;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSlice, Read};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
-
-use rustix::fs::OFlags;
+use std::os::unix::fs::FileExt;
 
 use super::format::BLOCK;
 
@@ -18,12 +15,6 @@ const BLOCKS_MAX: usize = 256;
 thread_local! {
     /// Devices want blocks that begin at a multiple of their length in memory, too. As long as the thread's longest write.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Opens a file for [`write`]; `None` if its file system always uses the page cache.
-pub(super) fn open(path: &Path) -> Option<File> {
-    let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
-    OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
 }
 
 /// Whether such slices can be written there.
@@ -79,8 +70,9 @@ mod tests {
             .map(|cut| IoSlice::new(&bytes[cut[0]..cut[1]]))
             .collect();
         assert!(fits(&slices, BLOCK) && !fits(&slices, 1) && !fits(&slices[1..], BLOCK));
+        let file = File::options().write(true).open(&path).expect("a file");
         // In memory there may be no other way.
-        let file = open(&path).unwrap_or_else(|| OpenOptions::new().write(true).open(&path).expect("a file"));
+        let file = crate::zone::platform::open_direct(&file, &path).unwrap_or(file);
         write(&file, &slices, BLOCK).expect("it is written");
         let read = std::fs::read(&path).expect("it is read");
         assert!(read[..BLOCK_LEN].iter().all(|byte| *byte == 0) && read[BLOCK_LEN..] == bytes[..]);

@@ -20,13 +20,13 @@ use std::path::{Path, PathBuf};
 use parking_lot::{Mutex, MutexGuard};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
-use rustix::fs::statfs;
 use rustix::io::Errno;
 
 use super::DiskOptions;
 use super::file::{LogFile, allocate, erase, fill_with_zeros};
 use super::format::{BLOCK, FileHead, encode_file_head};
 use super::manifest::{self, Manifest, Recorded};
+use crate::zone::platform::FileSystem;
 
 const LOCK: &str = "lock";
 /// The most files that are kept for use again.
@@ -36,9 +36,6 @@ const SPARES_MAX: usize = 2;
 /// other for ever.
 const RESERVE_PART: u64 = 4;
 const RESERVE_BYTES_MIN: u64 = 12 * BLOCK;
-/// File systems that write what is there already to another place: Btrfs, ZFS, bcachefs, F2FS. Only room that was never
-/// written is sure to be there for a write.
-const NEVER_IN_PLACE: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_2010];
 
 /// A directory that this process uses alone.
 #[derive(Debug)]
@@ -147,10 +144,8 @@ impl Directory {
             Some(lock) => Some(Mutex::new(Manifest::new(&path, lock.try_clone()?))),
             None => None,
         };
-        // Its type is not equally wide everywhere.
-        let file_system = statfs(&path)?.f_type as u32;
         let directory = Self {
-            in_place: !NEVER_IN_PLACE.contains(&file_system),
+            in_place: FileSystem::of(&path)?.writes_in_place,
             path,
             handle,
             _lock: lock,
@@ -361,6 +356,10 @@ impl Directory {
                 format!("the size limit of {} bytes is reached", self.bytes_max),
             ));
         }
+        self.add_blank(stock, len)
+    }
+
+    fn add_blank(&self, stock: &mut Stock, len: u64) -> io::Result<()> {
         let number = stock.next_number;
         stock.next_number += 1;
         let path = self.file_path(number, "blank");
@@ -420,7 +419,19 @@ impl Directory {
         } else {
             Reuse::No
         };
-        self.retire(log.number, reuse)
+        self.retire(log.number, reuse)?;
+        let mut stock = self.stock();
+        if !self.in_place && reuse != Reuse::No && stock.free.is_empty() {
+            // The file was removed, but holds its space for as long as it is open.
+            let replaced = log
+                .file
+                .set_len(0)
+                .and_then(|()| self.add_blank(&mut stock, self.file_bytes));
+            if let Err(error) = replaced {
+                tracing::warn!(%error, "failed to preallocate a log file as the reserve for a full disk");
+            }
+        }
+        Ok(())
     }
 
     /// Makes a spare file free for use once its old contents are durably overwritten: they are deleted data, and replay
@@ -519,6 +530,10 @@ mod tests {
 
     const FILE_BYTES: u64 = 64 << 10;
 
+    #[cfg_attr(
+        any(target_os = "macos", feature = "portable"),
+        ignore = "needs a file system that writes in place"
+    )]
     #[test]
     fn a_file_that_is_being_written_counts_against_the_bound() {
         let dir = tempfile::tempdir().expect("a directory");

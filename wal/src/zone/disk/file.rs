@@ -5,12 +5,13 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, pwritev};
 
 use super::direct;
 use super::format::{BLOCK, RECORD_HEAD_LEN_MAX, RecordHead, record_len};
 use crate::format::crc;
+use crate::zone::platform::{drop_cache, is_unsupported, open_direct};
 
 /// Slices that one system call takes.
 const SLICES_MAX: usize = 1024;
@@ -35,11 +36,7 @@ pub(super) struct LogFile {
 
 impl LogFile {
     pub(super) fn new(number: u64, file: File, path: &Path) -> Self {
-        let direct = direct::open(path);
-        if direct.is_some() {
-            // Read ahead, blocks would be in the page cache that are still to be written past it. Advice may be ignored.
-            let _ = fadvise(&file, 0, None, Advice::Random);
-        }
+        let direct = open_direct(&file, path);
         Self {
             number,
             salt: 0,
@@ -109,7 +106,7 @@ impl LogFile {
     /// marked as clean, and no later sync writes them.
     pub(super) fn sync_and_drop_cache(&self) -> io::Result<()> {
         self.file.sync_all()?;
-        Ok(fadvise(&self.file, 0, None, Advice::DontNeed)?)
+        drop_cache(&self.file)
     }
 
     /// Shortens the file, and syncs all of it.
@@ -209,8 +206,8 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 /// Takes space for a file of `len` bytes. If the file system cannot do that, the file grows as it is written.
 pub(super) fn allocate(file: &File, len: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::empty(), 0, len) {
-        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-        Err(error) => Err(error.into()),
+        Err(error) if !is_unsupported(error) => Err(error.into()),
+        _ => Ok(()),
     }
 }
 
@@ -230,7 +227,7 @@ pub(super) fn fill_with_zeros(log: &LogFile, len: u64, go_on: impl Fn() -> bool)
         }
     }
     // Nobody reads them.
-    let _ = fadvise(&log.file, 0, None, Advice::DontNeed);
+    let _ = drop_cache(&log.file);
     Ok(true)
 }
 

@@ -12,7 +12,7 @@
 //! its own unsynced object for durable. It forgets a failed sync, after which the next may succeed without the lost
 //! data. And nobody removes what a kill leaves.
 //!
-//! Needs Linux and hard links. If `/proc` is not mounted or the file system has no unnamed files, `.tmp/` takes their
+//! Needs hard links. On macOS, without `/proc`, or if the file system has no unnamed files, `.tmp/` takes their
 //! place. A file for each object makes a directory behave like a bucket, so that the same tests hold for both.
 
 mod list;
@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, IoSlice, Write};
 use std::ops::Range;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,10 +31,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::buffer::spare_capacity;
-use rustix::fs::{AtFlags, Mode, OFlags, fdatasync, fstat, fsync, mkdirat, openat, stat, statat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, fstat, mkdirat, openat, stat, statat, unlinkat};
 use rustix::io::{Errno, pread};
 use temp::TempFiles;
 
+use super::platform::is_unsupported;
 use super::salvage::logs_set_aside;
 use super::{
     Blocking, CreateOutcome, Leftover, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix,
@@ -67,10 +67,10 @@ pub struct LocalStore {
 #[derive(Debug)]
 struct Inner {
     root: PathBuf,
-    root_fd: Arc<OwnedFd>,
+    root_fd: Arc<File>,
     temp: TempFiles,
     /// Open directories. Each is synced, and so is its entry in its parent.
-    dirs: Mutex<BTreeMap<String, Arc<OwnedFd>>>,
+    dirs: Mutex<BTreeMap<String, Arc<File>>>,
     /// Keys whose link may not be synced yet, with the number of calls that work on them.
     unsynced: Mutex<BTreeMap<String, usize>>,
     /// Held while a piece of a large object is written.
@@ -86,8 +86,8 @@ impl LocalStore {
         let opened = || -> io::Result<Inner> {
             create_dir_durably(root)?;
             let root = root.canonicalize()?;
-            let root_fd = Arc::new(OwnedFd::from(File::open(&root)?));
-            fsync(&root_fd)?;
+            let root_fd = Arc::new(File::open(&root)?);
+            root_fd.sync_all()?;
             let temp = TempFiles::open(&root_fd)?;
             Ok(Inner {
                 root,
@@ -261,7 +261,7 @@ impl Inner {
         let outcome = match temp.link(&dir, name) {
             Ok(()) => CreateOutcome::Created,
             Err(Errno::EXIST) => CreateOutcome::Exists,
-            Err(error @ (Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::XDEV)) => {
+            Err(error) if is_unsupported(error) || matches!(error, Errno::PERM | Errno::XDEV) => {
                 lock(&self.dirs).clear();
                 return Err(no_hard_links(&self.root, error));
             }
@@ -277,12 +277,12 @@ impl Inner {
     fn write_synced(&self, file: &File, payload: &Payload) -> io::Result<()> {
         if payload.len() <= 2 * PIECE_LEN {
             write_parts(file, payload)?;
-            return Ok(fdatasync(file)?);
+            return file.sync_data();
         }
         for piece in payload.pieces(PIECE_LEN) {
             let _turn = lock(&self.piece);
             write_parts(file, &piece)?;
-            fdatasync(file)?;
+            file.sync_data()?;
         }
         Ok(())
     }
@@ -294,7 +294,7 @@ impl Inner {
         range: &ReadRange,
         bytes: impl Fn(&File, Range<u64>) -> io::Result<T>,
     ) -> Result<Option<T>, StoreError> {
-        let read = || -> io::Result<Option<(Arc<OwnedFd>, T)>> {
+        let read = || -> io::Result<Option<(Arc<File>, T)>> {
             let (dir_key, name) = split(key);
             let Some(dir) = self.existing_dir(dir_key)? else {
                 return Ok(None);
@@ -339,7 +339,7 @@ impl Inner {
     }
 
     /// Opens a directory, and creates it if need be.
-    fn dir(&self, key: &str) -> io::Result<Arc<OwnedFd>> {
+    fn dir(&self, key: &str) -> io::Result<Arc<File>> {
         match self.existing_dir(key)? {
             Some(dir) => Ok(dir),
             None => {
@@ -358,7 +358,7 @@ impl Inner {
 
     /// A directory, if it is there. When seen for the first time it is synced, and its entry in its parent too: the
     /// process that made them may have died before it did so.
-    fn existing_dir(&self, key: &str) -> io::Result<Option<Arc<OwnedFd>>> {
+    fn existing_dir(&self, key: &str) -> io::Result<Option<Arc<File>>> {
         if key.is_empty() {
             return Ok(Some(Arc::clone(&self.root_fd)));
         }
@@ -371,13 +371,13 @@ impl Inner {
         };
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let dir = match openat(&parent, name, flags, Mode::empty()) {
-            Ok(dir) => Arc::new(dir),
+            Ok(dir) => Arc::new(File::from(dir)),
             Err(Errno::NOENT) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         // Another try could succeed without having written what the first one lost.
-        fsync(&dir)
-            .and_then(|()| fsync(&parent))
+        dir.sync_all()
+            .and_then(|()| parent.sync_all())
             .inspect_err(|_| self.failed.store(true, Ordering::Release))?;
         let mut dirs = lock(&self.dirs);
         if dirs.len() >= DIRS_MAX {
@@ -389,8 +389,8 @@ impl Inner {
 
     /// Makes links durable. A failed sync may have dropped data, and the next one would succeed without them. So the
     /// store is unusable after one failure.
-    fn sync(&self, dir: &OwnedFd, unsynced: Unsynced<'_>) -> Result<(), StoreError> {
-        if let Err(error) = fsync(dir) {
+    fn sync(&self, dir: &File, unsynced: Unsynced<'_>) -> Result<(), StoreError> {
+        if let Err(error) = dir.sync_all() {
             self.failed.store(true, Ordering::Release);
             std::mem::forget(unsynced);
             return Err(StoreError::Corrupt(format!(
@@ -487,7 +487,7 @@ pub fn create_dir_durably(path: &Path) -> io::Result<()> {
 
 /// Makes the path of an existing directory durable. Whoever created it may not have: a killed process, or `mkdir -p`.
 fn sync_ancestors(path: &Path) -> io::Result<()> {
-    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     use std::os::unix::fs::MetadataExt;
 
     let device = path.metadata()?.dev();
@@ -503,10 +503,8 @@ fn sync_ancestors(path: &Path) -> io::Result<()> {
     match synced {
         // Millrace cannot have created anything in such a directory.
         Err(error)
-            if matches!(
-                error.kind(),
-                PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported
-            ) =>
+            if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput)
+                || Errno::from_io_error(&error).is_some_and(is_unsupported) =>
         {
             Ok(())
         }
@@ -521,7 +519,7 @@ pub(super) fn explain(what: &dyn std::fmt::Display, error: io::Error) -> StoreEr
         Some(Errno::NOTDIR | Errno::ISDIR | Errno::NAMETOOLONG | Errno::LOOP) => StoreError::Invalid(message),
         Some(Errno::IO) => StoreError::Corrupt(message),
         Some(Errno::NOSPC | Errno::DQUOT) => StoreError::Full(message),
-        Some(Errno::OPNOTSUPP | Errno::NOSYS) => {
+        Some(error) if is_unsupported(error) => {
             StoreError::Misconfigured(format!("{message}; use another file system"))
         }
         _ => StoreError::Retry(message),

@@ -4,10 +4,12 @@
 //! and only a file that nobody has written for long was left by a process that is gone.
 
 use std::fs::File;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd};
 
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, fstat, linkat, mkdirat, openat, statat, unlinkat};
 use rustix::io::Errno;
+
+use crate::zone::platform::create_nameless;
 
 /// No key begins with a dot, so this directory is in nobody's way.
 const TEMP_DIR: &str = ".tmp";
@@ -21,7 +23,7 @@ const MODE: Mode = Mode::from_raw_mode(0o644);
 /// Creates temporary files: without a name if the file system can do that, and otherwise in a directory of their own.
 #[derive(Debug)]
 pub(super) struct TempFiles {
-    dir: OwnedFd,
+    dir: File,
     nameless: bool,
 }
 
@@ -30,18 +32,18 @@ pub(super) struct TempFiles {
 pub(super) struct TempFile<'a> {
     file: File,
     /// `None` for a file without a name.
-    name: Option<(&'a OwnedFd, String)>,
+    name: Option<(&'a File, String)>,
 }
 
 impl TempFiles {
     /// Removes what was left long ago, and finds out what the file system can do.
-    pub(super) fn open(root: &OwnedFd) -> rustix::io::Result<Self> {
+    pub(super) fn open(root: &File) -> rustix::io::Result<Self> {
         match mkdirat(root, TEMP_DIR, Mode::from_raw_mode(0o700)) {
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(error),
         }
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let dir = openat(root, TEMP_DIR, flags, Mode::empty())?;
+        let dir = openat(root, TEMP_DIR, flags, Mode::empty())?.into();
         let mut files = Self { dir, nameless: true };
         files.remove_left()?;
         files.nameless = files.can_link_nameless();
@@ -80,7 +82,7 @@ impl TempFiles {
     }
 
     #[cfg(test)]
-    pub(super) fn with_names(root: &OwnedFd) -> rustix::io::Result<Self> {
+    pub(super) fn with_names(root: &File) -> rustix::io::Result<Self> {
         Ok(Self {
             nameless: false,
             ..Self::open(root)?
@@ -99,14 +101,12 @@ impl TempFiles {
     }
 
     /// Creates a file that is to be linked into `dir`.
-    pub(super) fn create(&self, dir: &OwnedFd) -> std::io::Result<TempFile<'_>> {
+    pub(super) fn create(&self, dir: &File) -> std::io::Result<TempFile<'_>> {
         if !self.nameless {
             return Ok(self.create_named()?);
         }
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        let file = openat(dir, ".", flags, MODE)?;
         Ok(TempFile {
-            file: file.into(),
+            file: create_nameless(dir, MODE)?,
             name: None,
         })
     }
@@ -133,7 +133,7 @@ impl TempFile<'_> {
     }
 
     /// Gives the file a name in `dir`; `EXIST` if it is taken.
-    pub(super) fn link(&mut self, dir: &OwnedFd, name: &str) -> rustix::io::Result<()> {
+    pub(super) fn link(&mut self, dir: &File, name: &str) -> rustix::io::Result<()> {
         match &self.name {
             Some((temp_dir, temp)) => linkat(temp_dir.as_fd(), temp, dir, name, AtFlags::empty()),
             None => {

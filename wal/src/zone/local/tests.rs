@@ -135,7 +135,10 @@ async fn after_a_failed_sync_nothing_is_promised_any_more() {
     let store = LocalStore::open(root.path(), Blocking::Inline).expect("a store");
     // A pipe cannot be synced.
     let (pipe, _writer) = std::io::pipe().expect("a pipe");
-    let failed = store.inner.sync(&pipe.into(), Unsynced::mark(&store.inner, "a"));
+    let failed = store.inner.sync(
+        &std::os::fd::OwnedFd::from(pipe).into(),
+        Unsynced::mark(&store.inner, "a"),
+    );
     assert!(matches!(failed, Err(StoreError::Corrupt(_))));
     assert!(matches!(
         store.create("b", &payload("x")).await,

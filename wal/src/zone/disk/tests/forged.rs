@@ -33,6 +33,10 @@ pub(super) fn forged_heads(store: &DiskStore, key: &str, len: usize, files_ahead
     Bytes::from(bytes).into()
 }
 
+#[cfg_attr(
+    any(target_os = "macos", feature = "portable"),
+    ignore = "needs a file system that writes in place"
+)]
 #[tokio::test]
 async fn a_file_is_all_zeros_before_it_is_used_again() {
     // One of the guesses is the number that the file gets next.
@@ -64,6 +68,10 @@ async fn a_file_is_all_zeros_before_it_is_used_again() {
 }
 
 /// As an earlier release leaves it, or a crash while it is overwritten.
+#[cfg_attr(
+    any(target_os = "macos", feature = "portable"),
+    ignore = "needs a file system that writes in place"
+)]
 #[tokio::test]
 async fn a_spare_file_with_old_contents_is_overwritten_at_the_open() {
     let root = directory();

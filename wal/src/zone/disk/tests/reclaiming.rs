@@ -21,6 +21,10 @@ fn key(n: u32) -> String {
     format!("k/{n:04}")
 }
 
+#[cfg_attr(
+    any(target_os = "macos", feature = "portable"),
+    ignore = "needs a file system that writes in place"
+)]
 #[tokio::test]
 async fn files_of_which_nothing_is_needed_are_used_again() {
     let root = directory();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::*;
 
+#[cfg_attr(target_os = "macos", ignore = "needs /proc")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_callers_and_the_writer_commit_in_turns_is_one_log() {
     let root = directory();
@@ -72,6 +73,10 @@ async fn the_next_file_is_filled_with_zeros_for_small_commits_only() {
     }
 }
 
+#[cfg_attr(
+    any(target_os = "macos", feature = "portable"),
+    ignore = "needs a file system that writes in place"
+)]
 #[tokio::test]
 async fn zeros_ahead_of_small_commits_overwrite_no_record() {
     let root = directory();
