@@ -57,7 +57,7 @@ jobs:
       # Each architecture trains on its own runner.
       - run: dev/scripts/pgo.sh
         env:
-          # A faster program, but too slow to link for the default. See docs/internals/benchmarks.md.
+          # A faster program, but too slow to link for the default. See dev/bench/README.md.
           CARGO_PROFILE_RELEASE_LTO: fat
       - uses: actions/upload-artifact@v4
         with:

@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped'
           description: Restart or replace the node, and stop no other meanwhile.
-          runbook: docs/operate/failures-and-backup.md#node-failure
+          runbook: docs/operate/failures.md#node-failure
 
       - alert: MillraceServerErrors
         expr: |
@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }} keeps electing leaders'
           description: Check the network between the voters, their disks and their CPU, or raise election-timeout.
-          runbook: docs/operate/failures-and-backup.md#node-failure
+          runbook: docs/operate/failures.md#node-failure
 
       - alert: MillraceCorruptData
         expr: |
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: A store returned corrupt data to {{ $labels.instance }}
           description: Run "millrace storage verify".
-          runbook: docs/operate/failures-and-backup.md#verify-stored-data
+          runbook: docs/operate/failures.md#verify-stored-data
 
       - alert: MillraceChunksLost
         # Not an increase, because a standalone node counts the loss before its first scrape.
@@ -131,7 +131,7 @@ groups:
         annotations:
           summary: A takeover on {{ $labels.instance }} dropped acknowledged records, because the store had lost a chunk
           description: The node's log names the chunk. The alert ends when the node restarts.
-          runbook: docs/operate/failures-and-backup.md#damaged-or-missing-chunks
+          runbook: docs/operate/failures.md#damaged-or-missing-chunks
 
       - alert: MillraceStreamIndexWrong
         expr: increase(millrace_stream_index_mismatches_total{job=~".*millrace.*"}[1h]) > 0
@@ -194,7 +194,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} holds no lease from a leader with a quorum'
           description: Start the other voters or fix the network. With the metadata in the store, fix the store.
-          runbook: docs/operate/failures-and-backup.md#node-failure
+          runbook: docs/operate/failures.md#node-failure
 
       - alert: MillraceNodeRemoved
         expr: millrace_condition{job=~".*millrace.*",name="removed"} > 0
@@ -250,7 +250,7 @@ groups:
         annotations:
           summary: A disk of {{ $labels.instance }} is less than 3% free
           description: Free space. The node exits if it cannot write metadata.
-          runbook: docs/operate/failures-and-backup.md#full-disk
+          runbook: docs/operate/failures.md#full-disk
 
       - alert: MillraceDiskReserveReached
         expr: millrace_condition{job=~".*millrace.*",name="disk_reserve_reached"} > 0
@@ -258,7 +258,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} refuses appends for lack of disk space'
           description: Delete or trim streams, or free space.
-          runbook: docs/operate/failures-and-backup.md#full-disk
+          runbook: docs/operate/failures.md#full-disk
 
       - alert: MillraceCertificateExpiresIn7Days
         expr: millrace_condition{job=~".*millrace.*",name="certificate_ends_soon"} > 0
@@ -298,7 +298,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} does not hear from a member'
           description: Find it with "millrace cluster status", then restart or remove it.
-          runbook: docs/operate/failures-and-backup.md#node-failure
+          runbook: docs/operate/failures.md#node-failure
 
       - alert: MillraceFlushBacklog
         expr: millrace_condition{job=~".*millrace.*",name="unflushed"} > 0
@@ -314,7 +314,7 @@ groups:
         annotations:
           summary: A disk of {{ $labels.instance }} is less than 10% free
           description: Free space or enlarge the volume.
-          runbook: docs/operate/failures-and-backup.md#full-disk
+          runbook: docs/operate/failures.md#full-disk
 
       - alert: MillraceClockOff
         expr: millrace_condition{job=~".*millrace.*",name="clock_off"} > 0
@@ -322,7 +322,7 @@ groups:
         annotations:
           summary: The clock of {{ $labels.instance }} differs from the other clocks
           description: Correct the clock.
-          runbook: docs/operate/failures-and-backup.md#wrong-clocks
+          runbook: docs/operate/failures.md#wrong-clocks
 
       - alert: MillraceLimitsInvalid
         expr: millrace_condition{job=~".*millrace.*",name="limits_invalid"} > 0
@@ -442,7 +442,7 @@ groups:
         annotations:
           summary: The voters cannot reach the forward port of {{ $labels.instance }}
           description: Check forward-advertise and the firewall.
-          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+          runbook: docs/operate/failures.md#a-node-that-runs-but-cannot-serve
 
       - alert: MillraceForwardBlocked
         expr: millrace_condition{job=~".*millrace.*",name="forward_blocked"} > 0
@@ -450,7 +450,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports a forward port that a voter does not reach'
           description: Read the nodes in its /readyz. Check forward-advertise and the firewall.
-          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+          runbook: docs/operate/failures.md#a-node-that-runs-but-cannot-serve
 
       - alert: MillraceCrashLoop
         # Over a range, because the node is down at many scrapes.
@@ -459,7 +459,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} keeps crashing'
           description: Read the cause in its log, or in the kernel's if it ran out of memory. Restart no other node meanwhile.
-          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+          runbook: docs/operate/failures.md#a-node-that-runs-but-cannot-serve
 
       - alert: MillraceReplicaStalled
         expr: millrace_condition{job=~".*millrace.*",name="replica_stalled"} > 0
@@ -467,7 +467,7 @@ groups:
         annotations:
           summary: The metadata replica of {{ $labels.instance }} does not advance
           description: Check that the leader can reach its cluster-advertise, and check its disk.
-          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+          runbook: docs/operate/failures.md#a-node-that-runs-but-cannot-serve
 
       - alert: MillraceFlushFailing
         expr: millrace_condition{job=~".*millrace.*",name="flush_failing"} > 0
@@ -475,7 +475,7 @@ groups:
         annotations:
           summary: Flushes of {{ $labels.instance }} keep failing
           description: Look for the error of the store in its log.
-          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+          runbook: docs/operate/failures.md#a-node-that-runs-but-cannot-serve
 
       - alert: MillraceChannelsWithheld
         expr: millrace_condition{job=~".*millrace.*",name="channels_withheld"} > 0
@@ -483,7 +483,7 @@ groups:
         annotations:
           summary: The leader has taken channels away from {{ $labels.instance }}
           description: It gets them back by itself. Read the cause in its log.
-          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+          runbook: docs/operate/failures.md#a-node-that-runs-but-cannot-serve
 
   # Accounts of several clusters. The delays let another cluster restart.
   - name: millrace-locations

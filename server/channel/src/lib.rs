@@ -15,7 +15,7 @@
 //! - [`admission`] bounds the bytes of appends that a node holds and shares them among streams, [`wals`] knows which store has a channel's chunks,
 //!   and [`claims`] finds out whether the data directory is an old copy.
 //!
-//! Left out: which node owns a channel (`cluster`), and the requests of clients (`frontend`).
+//! Left out: which node owns a channel (`server/cluster`), and the requests of clients (`server/service`).
 
 pub mod acked_tails;
 pub mod admission;

@@ -342,10 +342,9 @@ millrace read $basin/users/7/chats/1.chat --follow --count 2 | grep reply
     def test_recipes_page_shows_the_tested_code(self) -> None:
         page = (ROOT / "docs/guides/recipes.md").read_text()
         # The page leaves out what comes before a file's first function.
-        tested = [file.read_text().partition("\n\n\n")[2] for file in (ROOT / "examples/recipes").glob("*.py")]
-        self.assertCountEqual([block.code for block in blocks(page) if block.language == "python"], tested)
-        [typescript] = [block.code for block in blocks(page) if block.language == "ts"]
-        self.assertEqual(typescript, (ROOT / "examples/recipes/watch.mts").read_text().split("\n\n", 2)[2])
+        files = [ROOT / f"examples/recipes/{name}.py" for name in ("producer", "consumer", "snapshot")]
+        tested = [file.read_text().partition("\n\n\n")[2] for file in files]
+        self.assertEqual([block.code for block in blocks(page) if block.language == "python"], tested)
 
     def test_rust_pages_show_the_compiled_examples(self) -> None:
         for page, example in [

@@ -19,7 +19,7 @@
 //! node works as it would without this crate. So does a runtime with one thread, the simulator's for example.
 //!
 //! It saves 30 % of the server's CPU at 1,000 small appends a second, and nothing under full load. The simulator never
-//! runs it, so it stays only while it saves at least 15 %. `docs/internals/benchmarks.md` has the method.
+//! runs it, so it stays only while it saves at least 15 %. `dev/bench/README.md` has the method.
 //!
 //! Left out: tokio's task-locals and task ids. A task here may see those of another.
 
