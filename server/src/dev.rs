@@ -225,12 +225,7 @@ fn auth_from_environment() -> anyhow::Result<Option<AuthMode>> {
 fn exit_at_end_of_input() {
     let _ = io::copy(&mut output::Blocking(io::stdin()), &mut io::sink());
     output::note("millrace: standard input is closed, so the ephemeral node exits\n");
-    output::flush();
-    // SAFETY: `_exit` has no preconditions. Unlike `exit`, it destroys none of RocksDB's statics, which are still in use.
-    #[allow(unsafe_code, reason = "the standard library has no `_exit`")]
-    unsafe {
-        libc::_exit(0)
-    }
+    output::exit_at_once(0);
 }
 
 fn run_node(settings: Settings) -> anyhow::Result<()> {

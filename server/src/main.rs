@@ -22,6 +22,7 @@ mod lite;
 mod lite_layout;
 mod memory;
 mod misplaced;
+mod moved_data_dir;
 mod once;
 mod open_files;
 mod otel;

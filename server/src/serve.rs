@@ -16,7 +16,9 @@ use millrace_server_node::telemetry;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{container, memory, misplaced, once, open_files, otel, signals, socket_activation};
+use crate::{
+    container, memory, misplaced, moved_data_dir, once, open_files, otel, signals, socket_activation,
+};
 
 /// The log filter of `millrace dev`.
 pub const DEV_LOG: &str = "warn,openraft=error";
@@ -95,7 +97,7 @@ pub fn run(
             met = precondition => met?,
             () = &mut stop => return Ok(()),
         }
-        let interrupt = CancellationToken::new();
+        let (interrupt, data_dir) = (CancellationToken::new(), config.data_dir.clone());
         let mut start = Node::start_unless(config, env, interrupt.clone());
         let node = tokio::select! {
             node = &mut start => node.map_err(|error| match error {
@@ -116,11 +118,17 @@ pub fn run(
                 };
             }
         };
+        let watch = data_dir.as_deref().map(moved_data_dir::Watch::start).transpose();
+        let watch = watch.context("failed to open the data directory")?;
         announce(&format!("{scheme}://{}", node.http_addr()));
         if !express && mode != Mode::Dev {
             output::announce("Express is not configured; all streams are served as Standard");
         }
         serving(&node);
+        let stop = async {
+            stop.await;
+            watch.inspect(|it| it.check());
+        };
         outcome(node.run(stop).await)
     })
 }

@@ -144,6 +144,16 @@ pub fn flush() {
     }
 }
 
+/// Flushes the output, and ends the process while its other threads run.
+pub fn exit_at_once(status: i32) -> ! {
+    flush();
+    // SAFETY: `_exit` has no preconditions. Unlike `exit`, it destroys none of RocksDB's statics, which are still in use.
+    #[allow(unsafe_code, reason = "the standard library has no `_exit`")]
+    unsafe {
+        libc::_exit(status)
+    }
+}
+
 /// Sends the messages of panics through the queue. The default hook would block the panicking thread.
 pub fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {

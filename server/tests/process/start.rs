@@ -213,3 +213,14 @@ async fn a_node_that_others_reach_warns_that_it_asks_for_no_tokens() {
         assert_eq!(log.contains("anyone who can reach"), warns, "{log}");
     }
 }
+
+#[tokio::test]
+async fn a_node_exits_if_its_data_directory_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let mut node = millrace(&["server", "--http-addr=127.0.0.1:0", "--data-dir"]);
+    let server = start(node.arg(&data), dir.path()).await;
+    std::fs::rename(&data, dir.path().join("saved")).unwrap();
+    std::fs::create_dir(&data).unwrap();
+    eventually("it exits", async || server.output().contains("so the node exits")).await;
+}

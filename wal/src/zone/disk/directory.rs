@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -207,6 +207,16 @@ impl Directory {
         &self.path
     }
 
+    /// Files are created and removed by path, which must not reach another store that has taken this one's place.
+    pub(super) fn check_unmoved(&self) -> io::Result<()> {
+        let (open, named) = (self.handle.metadata()?, self.path.metadata()?);
+        if (open.dev(), open.ino()) == (named.dev(), named.ino()) {
+            Ok(())
+        } else {
+            Err(io::Error::other("the directory was moved or replaced"))
+        }
+    }
+
     pub(super) fn index_path(&self, number: u64) -> PathBuf {
         self.file_path(number, "index")
     }
@@ -228,6 +238,7 @@ impl Directory {
     /// A log file to append to, and its length, which is at least `len_min`. `used` is the size of all other log files.
     pub(super) fn new_log(&self, len_min: u64, used: u64) -> io::Result<(LogFile, u64)> {
         self.manifest()?.check()?;
+        self.check_unmoved()?;
         let mut stock = self.stock();
         if stock.find(len_min).is_none() {
             self.make_blank(&mut stock, len_min, used)?;
@@ -303,6 +314,7 @@ impl Directory {
 
     /// Makes a file whose blocks are all written, where that is of use. Takes as long as writing it, unless `go_on` stops it.
     pub(super) fn make_written_spare(&self, used: u64, go_on: impl Fn() -> bool) -> io::Result<()> {
+        self.check_unmoved()?;
         let (number, len) = {
             let mut stock = self.stock();
             if stock.free.is_empty() {
@@ -360,6 +372,7 @@ impl Directory {
     }
 
     fn add_blank(&self, stock: &mut Stock, len: u64) -> io::Result<()> {
+        self.check_unmoved()?;
         let number = stock.next_number;
         stock.next_number += 1;
         let path = self.file_path(number, "blank");
@@ -385,6 +398,7 @@ impl Directory {
 
     /// Takes a log file out of use, durably. May be repeated after an error.
     pub(super) fn retire(&self, number: u64, reuse: Reuse) -> io::Result<()> {
+        self.check_unmoved()?;
         let dirty_len = match reuse {
             Reuse::Zeroed(len) if self.in_place && self.stock().free.len() < SPARES_MAX => Some(len),
             _ => None,

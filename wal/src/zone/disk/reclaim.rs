@@ -60,7 +60,8 @@ pub(super) fn reclaim(shared: &Shared) -> Result<(), StoreError> {
 pub(super) fn write_indexes(shared: &Shared) {
     while let Some((number, records)) = shared.next_unindexed() {
         let path = shared.directory.index_path(number);
-        if let Err(error) = sidecar::write(&path, number, &records) {
+        let unmoved = shared.directory.check_unmoved();
+        if let Err(error) = unmoved.and_then(|()| sidecar::write(&path, number, &records)) {
             // The next start reads the log instead.
             tracing::warn!(%error, path = %path.display(), "failed to write the index of a log file");
         }

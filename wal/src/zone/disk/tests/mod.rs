@@ -249,3 +249,20 @@ async fn what_is_read_is_whole_while_more_is_written_behind_it() {
         assert_eq!(full(&store, &key).await, Some(body.to_bytes()), "{key}");
     }
 }
+
+#[tokio::test]
+async fn a_store_that_was_moved_leaves_the_one_in_its_place_alone() {
+    let root = directory();
+    let (path, aside) = (root.path().join("store"), root.path().join("aside"));
+    let moved = open(&path);
+    create(&moved, "a", &body(1, 100)).await;
+    std::fs::rename(&path, aside).expect("a rename");
+    let other = open(&path);
+    create(&other, "b", &body(2, 100)).await;
+    let before = all_files(&path);
+    for n in 0..20 {
+        let _ = moved.create(&format!("k/{n}"), &body(n, 10_000)).await;
+    }
+    drop(moved);
+    assert_eq!(all_files(&path), before);
+}
