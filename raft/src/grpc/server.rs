@@ -82,6 +82,8 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
         .max_frame_size(FRAME_BYTES_MAX)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        // After a pause, a peer has given up many requests. The default of 20 would close its connection.
+        .max_pending_accept_reset_streams(STREAMS_PER_CONNECTION_MAX as usize)
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     let mut connections = pin!(secured(incoming, tls, said, connections_max));

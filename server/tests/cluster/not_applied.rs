@@ -145,6 +145,29 @@ async fn a_stored_deletion_is_not_denied_because_its_owner_cannot_be_told() {
     cell.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_is_not_confirmed_while_a_former_owner_can_acknowledge_appends() {
+    let cell = Cell::start().await;
+    let placed = Placed::new(&cell).await;
+    let others: Vec<_> = (0..3).filter(|node| *node != placed.owner).collect();
+    // So that no takeover seals its epoch.
+    for node in &others {
+        cell.admin(&["drain", &(node + 1).to_string()]).await;
+    }
+    cell.wire.isolate(placed.owner);
+    eventually("it has no owner", async || {
+        cell.owner(others[0], &placed.name).is_none()
+    })
+    .await;
+    let deletion = cell
+        .node(others[0])
+        .delete_stream(internal(), &cell.basin, &placed.name);
+    let deleted = timeout(Duration::from_secs(3), deletion).await;
+    assert!(!matches!(deleted, Ok(Ok(_))));
+    cell.wire.heal();
+    cell.stop_all().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_append_whose_stream_creation_has_no_answer_is_not_applied() {
     let cell = Cell::start().await;

@@ -365,7 +365,7 @@ impl Frontend {
 
     /// Tells the owner of an active stream that its metadata have changed, and waits until it acts on that. An owner
     /// that cannot be asked is replaced only once its lease is not fresh, and the next owner knows the change. The former
-    /// one may still send records to sessions that were following the stream before.
+    /// one may still send earlier records to sessions that were following the stream before.
     ///
     /// Until then the owner serves the stream as it was. So whoever finds in the metadata that records or a stream are
     /// gone calls this before a client is told: no later answer may have them again.
@@ -387,6 +387,8 @@ impl Frontend {
                 },
                 // This node takes the channel over, and may have read the metadata before the change.
                 (Some(_), None) => Refusal::Stopped,
+                // A former owner that is cut off acknowledges appends until its epoch is sealed.
+                (None, None) if self.may_have_writer(open.channel)? => Refusal::Stopped,
                 // Nobody answers for the stream, and the next owner will know the change.
                 (None, None) => return Ok(()),
             };
@@ -401,6 +403,15 @@ impl Frontend {
                 return Ok(());
             }
         }
+    }
+
+    fn may_have_writer(&self, channel: millrace_api::id::ChannelId) -> Result<bool, ServiceError> {
+        let record = self.meta.state().channel(channel);
+        let mut epochs = record
+            .map_err(|error| read_error(&error.into()))?
+            .into_iter()
+            .flat_map(|it| it.epochs);
+        Ok(epochs.any(|(_, it)| it.activated && it.seal.is_none()))
     }
 }
 
