@@ -776,7 +776,7 @@ paths:
         "200":
           description: A job.
           content: {application/json: {schema: {$ref: "#/components/schemas/Job"}}}
-        "204": {description: No work has come.}
+        "204": {description: "No work has come. After a claim with `ack` or `max_bytes`, work may still be waiting."}
         default: {$ref: "#/components/responses/Error"}
   /v1/streams/{stream}/ack:
     post:

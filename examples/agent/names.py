@@ -12,6 +12,6 @@ def chat_log(user: str, chat: str) -> str:
     return f"{home(user)}chats/{chat}.chat"
 
 
-def answer(user: str, turn: str) -> str:
+def answer(user: str, chat: str, turn: str) -> str:
     """The chunks of one answer, as the model produces them."""
-    return f"{home(user)}answers/{turn}"
+    return f"{home(user)}answers/{chat}/{turn}"

@@ -42,10 +42,15 @@ async def replies(streams, count):
 def test_turns_are_answered_once_and_in_order(millrace):
     async def run():
         async with service(millrace) as (browser, streams):
+            await browser.put("/chats/other")
+            await browser.put("/chats/other/a", json={"text": "elsewhere"})
+            async for entry in streams.follow(names.chat_log("alice", "other")):
+                if "reply" in entry:
+                    break
             for turn in "a", "a", "b":
                 await browser.put(f"/chats/c/{turn}", json={"text": turn})
             assert await replies(streams, 2) == [f"You asked: {turn} 1 2".split() for turn in "ab"]
-            assert (await browser.get("/chats")).json() == [{"chat": "c", "title": "a"}]
+            assert (await browser.get("/chats")).json()[0] == {"chat": "c", "title": "a"}
 
     asyncio.run(run())
 

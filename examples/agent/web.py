@@ -30,13 +30,13 @@ def create_app(streams: Client) -> FastAPI:
 
     @app.put("/chats/{chat}/{turn}")
     async def ask(user: User, chat: Id, turn: Id, text: Annotated[str, Body(embed=True, max_length=4000)]) -> None:
-        await streams.create(names.answer(user, turn), ttl_secs=ANSWER_TTL_SECS)
+        await streams.create(names.answer(user, chat, turn), ttl_secs=ANSWER_TTL_SECS)
         # The page chooses the turn's ID, so it can repeat this request safely.
         await streams.append(names.chat_log(user, chat), {"ask": turn, "text": text}, key=f"ask/{turn}")
 
-    @app.get("/answers/{turn}")
-    async def link_to_answer(user: User, turn: Id) -> str:
-        return await streams.link(names.answer(user, turn), expires_in_secs=LINK_SECS)
+    @app.get("/answers/{chat}/{turn}")
+    async def link_to_answer(user: User, chat: Id, turn: Id) -> str:
+        return await streams.link(names.answer(user, chat, turn), expires_in_secs=LINK_SECS)
 
     @app.put("/chats/{chat}/{turn}/decision")
     async def decide(user: User, chat: Id, turn: Id, ok: Annotated[bool, Body(embed=True)]) -> None:
@@ -45,7 +45,7 @@ def create_app(streams: Client) -> FastAPI:
 
     @app.put("/chats/{chat}/{turn}/cancel")
     async def cancel(user: User, chat: Id, turn: Id) -> None:
-        await streams.close(names.answer(user, turn), {"type": "canceled"})
+        await streams.close(names.answer(user, chat, turn), {"type": "canceled"})
         await decide(user, chat, turn, False)  # wakes a turn that waits for approval
 
     @app.get("/chats")

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from functools import partial
+from time import monotonic
 from typing import Any
 
 import model
@@ -20,7 +21,8 @@ async def handle(streams: Client, job: Job) -> None:
     turn = next((entry["ask"] for entry in log if "ask" in entry and entry["ask"] not in replied), None)
     if turn is None:
         return
-    answer = names.answer(job.stream.split("/")[1], turn)
+    _, user, _, chat = job.stream.removesuffix(".chat").split("/")
+    answer = names.answer(user, chat, turn)
 
     with suppress(Gone):  # The answer has expired, or the account is deleted.
         if job.attempt > ATTEMPTS_MAX:
@@ -43,11 +45,13 @@ async def continue_answer(streams: Client, job: Job, log: list[Any], turn: str, 
             await streams.append(job.stream, {"decide": turn, "ok": False}, key=f"decide/{turn}")
         return False
 
+    began = monotonic()
     async for chunk in model.generate(log, turn, out.values, is_approved):
         if chunk["type"] == "approval":
-            await out.write({**chunk, "until": job.now + APPROVAL_MS})
+            deadline = job.now + round(1000 * (monotonic() - began)) + APPROVAL_MS
+            await out.write({**chunk, "until": deadline})
             if is_approved is None:
-                job.alarm(job.now + APPROVAL_MS)
+                job.alarm(deadline)
                 return False
         else:
             await out.write(chunk)

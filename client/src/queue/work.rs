@@ -12,7 +12,7 @@ use millrace_api::limits::{LEASE_DEFAULT, LEASE_MAX};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::worker::{self, Ack, HeldLease, KeyFailures, LeaseRequest, Worker};
+use super::worker::{self, Ack, HeldLease, LeaseRequest, Worker};
 use super::{ClaimOptions, Job, Queue};
 use crate::Error;
 use crate::retry::Backoff;
@@ -123,13 +123,12 @@ impl Queue {
         E: Display,
     {
         let (queue, stop, handler) = (self, stop.shared(), &handler);
-        let (wanted_lease, key_failures) = (&Mutex::new(options.lease), &KeyFailures::default());
+        let wanted_lease = &Mutex::new(options.lease);
         let slots = (0..options.concurrency).map(|_| {
             let slot = Slot {
                 queue,
                 options,
                 stop: stop.clone(),
-                key_failures,
                 wanted_lease,
                 lease: Mutex::new(options.lease),
             };
@@ -168,7 +167,6 @@ struct Slot<'a, S> {
     queue: &'a Queue,
     options: WorkOptions,
     stop: S,
-    key_failures: &'a KeyFailures,
     /// For the next claim of any slot.
     wanted_lease: &'a Mutex<Duration>,
     /// Of this slot's latest claim.
@@ -192,7 +190,6 @@ impl<S: Future<Output = ()> + Clone> Slot<'_, S> {
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
-        self.key_failures.note_job();
         let options = self.options;
         let (stream, lease, next) = (job.stream.clone(), job.lease.clone(), job.next);
         let requests = job.requests.clone();
@@ -271,8 +268,7 @@ impl<S: Future<Output = ()> + Clone> Worker for Slot<'_, S> {
             Ok(job) => return Ok(job),
             Err(error) => error,
         };
-        let is_one_stream = error.code() == Some(KeyFailures::CODE.as_str())
-            && self.key_failures.tolerates(error.to_string());
+        let is_one_stream = error.code() == Some(worker::OTHER_KEY.as_str());
         if is_one_stream || error.retryable() {
             tracing::warn!(queue = self.queue.name(), %error, "failed to claim a stream; retrying");
         }

@@ -2,48 +2,20 @@
 //!
 //! [`Queue::work`](crate::Queue::work) and `millrace work` share it. It is not part of this crate's API.
 
-use std::collections::HashSet;
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::limits::{CLAIM_STOP_GRACE, REPORT_PATIENCE, attempt_timeout};
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// After a claim without a job, which a stopping node answers at once.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
-/// If so many streams cannot be decrypted before any job has come, the worker's key is to blame.
-const UNREADABLE_STREAMS_MAX: usize = 3;
-
-/// Tells a stream with another key, whose failure the server has counted, from a worker that would fail every stream.
-#[derive(Default)]
-pub struct KeyFailures {
-    has_had_job: AtomicBool,
-    messages: Mutex<HashSet<String>>,
-}
-
-impl KeyFailures {
-    /// The error of a claim that concerns the key.
-    pub const CODE: ErrorCode = ErrorCode::DecryptionFailed;
-
-    pub fn note_job(&self) {
-        self.has_had_job.store(true, Relaxed);
-    }
-
-    /// Takes the message of such an error, which names its stream. Returns whether to go on claiming.
-    pub fn tolerates(&self, message: String) -> bool {
-        let mut messages = self.messages.lock();
-        self.has_had_job.load(Relaxed) || {
-            messages.insert(message);
-            messages.len() < UNREADABLE_STREAMS_MAX
-        }
-    }
-}
+/// A claim's error for a stream with another key, whose failure the server has counted. It must never stop a worker,
+/// because anyone who may append can make such streams.
+pub const OTHER_KEY: ErrorCode = ErrorCode::DecryptionFailed;
 
 #[derive(Clone, Copy)]
 pub struct Ack {
@@ -241,15 +213,6 @@ impl AttemptLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_key_is_blamed_at_the_third_stream_unless_a_job_has_come() {
-        let failures = KeyFailures::default();
-        let tolerated = ["a", "a", "b", "c"].map(|stream| failures.tolerates(stream.into()));
-        assert_eq!(tolerated, [true, true, true, false]);
-        failures.note_job();
-        assert!(failures.tolerates("d".into()));
-    }
 
     #[test]
     fn the_limit_of_an_attempt_stays_high_until_a_call_is_quick() {

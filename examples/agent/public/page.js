@@ -61,7 +61,8 @@ async function followNextAnswer() {
   if (turn?.state !== "new") return;
   turn.state = "followed";
   try {
-    for await (const chunk of follow((signal) => fetch(`/answers/${turn.id}`, { signal }))) show(turn, chunk);
+    const route = `/answers/${encodeURIComponent(chat)}/${turn.id}`;
+    for await (const chunk of follow((signal) => fetch(route, { signal }))) show(turn, chunk);
   } catch (error) {
     report(error);
   }

@@ -199,22 +199,32 @@ class Client:
         if not prefix.endswith("/"):
             raise ValueError(f"the prefix must end with a slash, or users/7 would match users/70 (got {prefix!r})")
         # A list leaves out the streams that the token may not see, so an empty one would prove nothing.
-        query = urlencode({"basin": self._http.basin, "stream": prefix})
-        if "delete-stream" not in (await self._http.request("GET", f"/v1/permissions?{query}")).body["operations"]:
-            raise MillraceError(f"the token needs delete-stream for all of {prefix!r}", "permission_denied")
+        for name in prefix, f"{prefix}x":
+            query = urlencode({"basin": self._http.basin, "stream": name})
+            if "delete-stream" not in (await self._http.request("GET", f"/v1/permissions?{query}")).body["operations"]:
+                raise MillraceError(f"the token needs delete-stream for all of {prefix!r}", "permission_denied")
+        # A few streams that cannot be deleted, such as unfinished copies, do not keep the others from it.
+        failures: list[MillraceError] = []
         for _ in range(DELETION_PASSES):
             is_empty = True
             async for page in self._pages(prefix):
                 for start in range(0, len(page), DELETIONS_AT_ONCE):
-                    is_empty = False
-                    await asyncio.gather(*(self._delete(it["name"]) for it in page[start : start + DELETIONS_AT_ONCE]))
+                    is_empty, some = False, page[start : start + DELETIONS_AT_ONCE]
+                    await asyncio.gather(*(self._delete(it["name"], failures) for it in some))
+                    if len(failures) >= DELETIONS_AT_ONCE:
+                        raise failures[0]
+            if failures:
+                raise failures[0]
             if is_empty:
                 return
         raise MillraceError(f"something keeps creating streams under {prefix!r}", "transaction_conflict")
 
-    async def _delete(self, name: str) -> None:
-        with suppress(Gone):
-            await self._http.request("DELETE", self._http.s2(name))
+    async def _delete(self, name: str, failures: list[MillraceError]) -> None:
+        try:
+            with suppress(Gone):
+                await self._http.request("DELETE", self._http.s2(name))
+        except MillraceError as error:
+            failures.append(error)
 
     async def _pages(self, prefix: str, **query: str) -> AsyncIterator[list[dict[str, Any]]]:
         """Without the streams that are being deleted."""

@@ -13,13 +13,13 @@ EXIT_DELAY_SECS = 5
 
 _stops: set[Callable[[], None]] = set()
 _earlier: Any = None
-_is_received = False
-exit_is_scheduled = False
+_must_pass_on = False
+is_terminating = False
 
 
 def _handle(_number: int, _frame: FrameType | None) -> None:
-    global _is_received
-    _is_received = True
+    global _must_pass_on, is_terminating
+    _must_pass_on = is_terminating = True
     for stop in list(_stops):
         stop()
     _pass_on()
@@ -27,14 +27,13 @@ def _handle(_number: int, _frame: FrameType | None) -> None:
 
 def _pass_on() -> None:
     """Not earlier, because a handler such as Uvicorn's ends the process."""
-    global _is_received, exit_is_scheduled
-    if _stops or not _is_received:
+    global _must_pass_on
+    if _stops or not _must_pass_on:
         return
-    _is_received = False
+    _must_pass_on = False
     if callable(_earlier):
         _earlier(signal.SIGTERM, None)
     elif _earlier == signal.SIG_DFL:
-        exit_is_scheduled = True
         timer = threading.Timer(EXIT_DELAY_SECS, _exit)
         timer.daemon = True
         timer.start()
@@ -64,7 +63,7 @@ def at_sigterm(stop: Callable[[], None]) -> Iterator[None]:
     if is_main and not _stops and signal.getsignal(signal.SIGTERM) is not _handle:
         _earlier = signal.signal(signal.SIGTERM, _handle)
     _stops.add(stop)
-    if _is_received:
+    if is_terminating:
         stop()
     try:
         yield

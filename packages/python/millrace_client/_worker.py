@@ -31,9 +31,6 @@ STOP_GRACE_SECS = 25
 LAST_REPORT_SECS = 3
 # Even an expired lease is valid until a claim has ended it.
 REPORT_SECS = 300
-# If so many streams fail with these codes before any job succeeds, the worker's key or token is to blame.
-REFUSAL_CODES = ("decryption_failed", "permission_denied")
-REFUSED_STREAMS_MAX = 3
 
 
 class WrongHandler(TypeError):
@@ -67,7 +64,7 @@ def check_handler(handler: Handler) -> None:
 
 async def work(http: Http, queue: str, handler: Handler, options: Options, stop: asyncio.Event | None) -> None:
     check_handler(handler)
-    if _sigterm.exit_is_scheduled:
+    if _sigterm.is_terminating:
         # A loop that restarts the worker must not claim more jobs.
         return await asyncio.sleep(_sigterm.EXIT_DELAY_SECS)
     worker, loop, ended = Worker(http, queue, handler, options), asyncio.new_event_loop(), Future[None]()
@@ -107,7 +104,6 @@ class Worker:
         self.jobs: set[asyncio.Task[None]] = set()
         self.stopping, self.aborting, self.claims_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.error: Exception | None = None
-        self.refused_streams: set[str] | None = set()
 
     async def run(self) -> None:
         claimers = [asyncio.create_task(self.claim_jobs(it)) for it in range(min(self.options.concurrency, CLAIMS_MAX))]
@@ -130,12 +126,6 @@ class Worker:
     def stop_with(self, error: Exception) -> None:
         self.error = self.error or error
         self.stopping.set()
-
-    def count_refusal(self, stream: str, error: BaseException) -> None:
-        if self.refused_streams is not None and isinstance(error, MillraceError) and error.code in REFUSAL_CODES:
-            self.refused_streams.add(stream)
-            if len(self.refused_streams) >= REFUSED_STREAMS_MAX:
-                self.stop_with(error)
 
     async def claim_jobs(self, number: int) -> None:
         body = {"wait": CLAIM_WAIT_SECS, "lease_secs": self.options.lease_secs, "worker": self.options.label}
@@ -163,13 +153,10 @@ class Worker:
                 # A stopping node answers at once.
                 await asyncio.sleep(0.05)
             except Exception as error:
-                # The server has counted that one as a single stream's failure.
+                # The server has counted that one as a single stream's failure, which anyone who may append can cause.
                 if not isinstance(error, MillraceError) or error.code != "decryption_failed":
                     return self.stop_with(error)
                 log.warning("%s", error)
-                # The message names the stream.
-                self.count_refusal(str(error), error)
-                await asyncio.sleep(1)
             self.slots.release()
 
     def start(self, claimed: dict[str, Any]) -> None:
@@ -235,10 +222,8 @@ class Worker:
         if isinstance(error, Retry):
             return await self.fail(job, "Retry", retry_secs=error.secs)
         if error is not None:
-            self.count_refusal(job.stream, error)
             # Not the message, which may quote a record: the server stores this text where erasure does not reach it.
             return await self.fail(job, type(error).__name__, error)
-        self.refused_streams = None
         try:
             await self.post("ack", job._lease, REPORT_SECS, next=next_seq_num, alarm_at=job._alarm_at)
         except MillraceError as refusal:

@@ -73,29 +73,45 @@ export function chatTransport({ api = "/api/chat", fetch: send, onRetry }: ChatT
   };
 }
 
+/** The chunks that end the parts which an attempt has left open. A page would show those as unfinished for ever. */
+function endsOf(stored: Json[]): Iterable<Json> {
+  const [ends, errorText] = [new Map<string, Json>(), "The worker was interrupted."];
+  for (const { type, id, toolCallId, toolName, dynamic } of stored) {
+    const [, kind, event] = /^(text|reasoning)-(start|end)$/.exec(type) ?? [];
+    const tool = { toolCallId, dynamic, errorText };
+    if (event === "start") ends.set(`${kind} ${id}`, { type: `${kind}-end`, id });
+    else if (event === "end") ends.delete(`${kind} ${id}`);
+    else if (type === "tool-input-start")
+      ends.set(toolCallId, { type: "tool-input-error", ...tool, toolName, input: "" });
+    else if (type === "tool-input-available") ends.set(toolCallId, { type: "tool-output-error", ...tool });
+    else if (type !== "tool-input-delta") ends.delete(toolCallId);
+  }
+  return ends.values();
+}
+
 /**
- * In a worker, writes the rest of an answer and closes it. `generate` gets the text that earlier attempts have stored,
- * and returns the UI message chunks that follow it. A model's error is thrown, so that the job is retried.
+ * In a worker, writes the rest of an answer and closes it. `generate` gets the text and all UI message chunks that
+ * earlier attempts have stored, and returns the chunks that follow. If the model fails or stops before its end, this
+ * throws, so that the job is retried.
  */
 export async function continueAnswer(
   out: Writer,
-  generate: (text: string) => AsyncIterable<Json> | Promise<AsyncIterable<Json>>,
+  generate: (text: string, stored: Json[]) => AsyncIterable<Json> | Promise<AsyncIterable<Json>>,
 ): Promise<void> {
   const stored = out.values;
-  if (!stored.some((it) => it.type === "finish")) {
-    // The page would show these parts as unfinished for ever.
-    const ends = new Map<string, Json>();
-    for (const { type, id } of stored) {
-      const [, kind, event] = /^(text|reasoning)-(start|end)$/.exec(type) ?? [];
-      if (event === "start") ends.set(`${kind} ${id}`, { type: `${kind}-end`, id });
-      if (event === "end") ends.delete(`${kind} ${id}`);
-    }
-    for (const end of ends.values()) await out.write(end);
+  let isFinished = stored.some((it) => it.type === "finish");
+  if (!isFinished) {
+    const ends = [...endsOf(stored)];
+    for (const end of ends) await out.write(end);
     const text = stored.map((it) => (it.type === "text-delta" ? it.delta : "")).join("");
-    for await (const chunk of await generate(text)) {
-      if (chunk.type === "error") throw new Error(`the model failed: ${chunk.errorText}`);
+    for await (const chunk of await generate(text, [...stored, ...ends])) {
+      if (chunk.type === "error" || chunk.type === "abort" || chunk.finishReason === "error") {
+        throw new Error(`the model failed: ${chunk.errorText ?? chunk.reason ?? chunk.finishReason ?? "aborted"}`);
+      }
+      isFinished ||= chunk.type === "finish";
       if (chunk.type !== "start" || stored.length === 0) await out.write(chunk);
     }
   }
+  if (!isFinished) throw new Error('the answer has ended without a "finish" chunk');
   await out.close();
 }

@@ -189,17 +189,26 @@ export class Client {
       throw new TypeError(`the prefix must end with a slash, or users/7 would match users/70 (got "${prefix}")`);
     }
     // A list leaves out the streams that the token may not see, so an empty one would prove nothing.
-    const query = new URLSearchParams({ basin: this.#http.basin, stream: prefix });
-    if (!(await this.#http.request("GET", `/v1/permissions?${query}`)).body.operations.includes("delete-stream")) {
-      throw new MillraceError(`the token needs delete-stream for all of "${prefix}"`, "permission_denied");
+    for (const stream of [prefix, `${prefix}x`]) {
+      const query = new URLSearchParams({ basin: this.#http.basin, stream });
+      if (!(await this.#http.request("GET", `/v1/permissions?${query}`)).body.operations.includes("delete-stream")) {
+        throw new MillraceError(`the token needs delete-stream for all of "${prefix}"`, "permission_denied");
+      }
     }
-    const remove = ({ name }: Listed) => this.#http.request("DELETE", this.#http.s2(name)).catch(ignore(Gone));
+    // A few streams that cannot be deleted, such as unfinished copies, do not keep the others from it.
+    const failures: unknown[] = [];
+    const remove = ({ name }: Listed) =>
+      this.#http.request("DELETE", this.#http.s2(name)).catch((error) => error instanceof Gone || failures.push(error));
     for (let pass = 0; pass < DELETION_PASSES; pass++) {
       let isEmpty = true;
       for await (const page of this.#pages(prefix)) {
         isEmpty &&= page.length === 0;
-        while (page.length > 0) await Promise.all(page.splice(0, DELETIONS_AT_ONCE).map(remove));
+        while (page.length > 0) {
+          await Promise.all(page.splice(0, DELETIONS_AT_ONCE).map(remove));
+          if (failures.length >= DELETIONS_AT_ONCE) throw failures[0];
+        }
       }
+      if (failures.length > 0) throw failures[0];
       if (isEmpty) return;
     }
     throw new MillraceError(`something keeps creating streams under "${prefix}"`, "transaction_conflict");

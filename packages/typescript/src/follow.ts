@@ -48,10 +48,13 @@ export async function* follow<T = Json>(link: Link, options: FollowOptions = {})
   const headers: Record<string, string> = encryptionKey ? { "s2-encryption-key": encryptionKey } : {};
   let [url, offset, failures, limitMs] = ["", "-1", 0, SILENCE_MS];
   for (;;) {
+    let awaitsNode = false;
     const page = await within(limitMs, signal, async (signal) => {
       const known = url || (await urlOf(link, signal));
       const query = `${known.includes("?") ? "&" : "?"}live=long-poll&offset=${encodeURIComponent(offset)}`;
+      awaitsNode = true;
       const response = await fetch(known + query, { signal, headers, cache: "no-store", redirect: "manual" });
+      awaitsNode = false;
       const reply = await interpret(response, true, "failed to follow a stream").catch((error) => {
         throw error.code === "authn" ? new Temporary(error.message) : error;
       });
@@ -59,8 +62,8 @@ export async function* follow<T = Json>(link: Link, options: FollowOptions = {})
     }).catch(async (error) => {
       signal?.throwIfAborted();
       if (error instanceof MillraceError && error.code !== "unavailable") throw error;
-      // The link may only be slow.
-      if (error instanceof TimedOut) limitMs *= 1.5;
+      // The network may only be slow. But a proxy can choose a frozen node again and again.
+      if (error instanceof TimedOut && !awaitsNode) limitMs *= 1.5;
       onRetry(error, ++failures);
       const pauseMs = Math.min(20 * 1.5 ** failures, 2000) * (0.5 + Math.random() / 2);
       await sleep(Math.max(pauseMs, error instanceof Temporary ? error.delayMs : 0), signal);

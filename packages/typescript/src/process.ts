@@ -13,16 +13,16 @@ type Process = {
 const { process } = globalThis as { process?: Process };
 /** For the program's own cleanup, after its last worker has stopped. */
 export const EXIT_DELAY_MS = 5000;
-export let exitIsScheduled = false;
-let workers = 0;
+export let isTerminating = false;
+let [workers, mustExit] = [0, false];
 
 export const env = (name: string): string | undefined => process?.env?.[name]?.trim() || undefined;
 
 /** Returns the function that stops listening. If the signal would have ended the process, it still does, later. */
 export function atSigterm(stop: () => void): () => void {
-  let mustExit = false;
   const listener = () => {
-    mustExit = process?.listenerCount("SIGTERM") === workers;
+    if (!isTerminating) mustExit = process?.listenerCount("SIGTERM") === workers;
+    isTerminating = true;
     stop();
   };
   if (!process?.prependListener) return () => {};
@@ -32,7 +32,6 @@ export function atSigterm(stop: () => void): () => void {
   return () => {
     process.off("SIGTERM", listener);
     if (--workers > 0 || !mustExit) return;
-    exitIsScheduled = true;
     const exit = () => {
       process.kill(process.pid, "SIGTERM");
       // Process 1 ignores that.

@@ -3,7 +3,7 @@
 import { finished, MillraceError, Retry, WrongHandler } from "./errors.ts";
 import { type Http, positive, warn } from "./http.ts";
 import { type Claimed, createJob, type Job, type Requests } from "./job.ts";
-import { atSigterm, EXIT_DELAY_MS, exitIsScheduled } from "./process.ts";
+import { atSigterm, EXIT_DELAY_MS, isTerminating } from "./process.ts";
 import { type Json, sleep, within } from "./response.ts";
 
 export type Handler<T = Json> = (job: Job<T>) => Promise<unknown>;
@@ -33,9 +33,6 @@ const LAST_REPORT_MS = 3000;
 const REPORT_MS = 300_000;
 const LEASE_SECS_MAX = 3600;
 const TICK_MS = 250;
-/** If so many streams fail with these codes before any job succeeds, the worker's key or token is to blame. */
-const REFUSAL_CODES = ["decryption_failed", "permission_denied"];
-const REFUSED_STREAMS_MAX = 3;
 
 type JobControllers = Record<"handler" | "report", AbortController>;
 
@@ -53,7 +50,6 @@ export class Worker<T> {
   /** By claims and jobs. */
   #slotsTaken = 0;
   #error: unknown;
-  #refusedStreams: Set<string> | undefined = new Set();
   #lastTick = performance.now();
   #blocked = { leaseSecs: 0, until: 0 };
 
@@ -77,7 +73,7 @@ export class Worker<T> {
     const { signal, concurrency } = this.#options;
     if (signal?.aborted) return;
     // A loop that restarts the worker must not claim more jobs.
-    if (exitIsScheduled) return sleep(EXIT_DELAY_MS);
+    if (isTerminating) return sleep(EXIT_DELAY_MS);
     const stop = () => this.#stopping.abort();
     const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     signal?.addEventListener("abort", stop);
@@ -111,11 +107,6 @@ export class Worker<T> {
   #stopWith(error: unknown): void {
     this.#error ??= error;
     this.#stopping.abort();
-  }
-
-  #countRefusal(stream: string, error: unknown): void {
-    if (!(error instanceof MillraceError && REFUSAL_CODES.includes(error.code))) return;
-    if ((this.#refusedStreams?.add(stream).size ?? 0) >= REFUSED_STREAMS_MAX) this.#stopWith(error);
   }
 
   /** No lease is extended while the event loop is blocked. If that happened in every attempt, all streams would be parked. */
@@ -168,12 +159,9 @@ export class Worker<T> {
         await sleep(50);
       } catch (error) {
         if (signal.aborted) return;
-        // The server has counted that one as a single stream's failure.
+        // The server has counted that one as a single stream's failure, which anyone who may append can cause.
         if (!(error instanceof MillraceError && error.code === "decryption_failed")) return this.#stopWith(error);
         warn(error.message);
-        // The message names the stream.
-        this.#countRefusal(error.message, error);
-        await sleep(1000);
       }
       this.#freeSlot();
     }
@@ -235,7 +223,6 @@ export class Worker<T> {
 
     try {
       if (!failure) {
-        this.#refusedStreams = undefined;
         await report("ack", { next, alarm_at: requests.alarmAt }).catch((error) => {
           const isAlarm =
             requests.alarmAt !== undefined && ["invalid", "bad_json", "not_implemented"].includes(error.code);
@@ -244,7 +231,6 @@ export class Worker<T> {
         return;
       }
       const { error } = failure;
-      this.#countRefusal(claimed.stream, error);
       if (error instanceof WrongHandler) this.#stopWith(error);
       if (error instanceof LeaseLost) warn(`${name}: lost the lease, and aborted the handler: ${error.message}`);
       else if (error instanceof Stopped) await fail(error.message, undefined, 0);

@@ -1,6 +1,12 @@
 // The installed package and its types, with the AI SDK's own client. server/tests/clients/workers has the scenarios.
 
-import { type ChatTransport, readUIMessageStream, type UIMessage, type UIMessageChunk } from "ai";
+import {
+  type ChatTransport,
+  readUIMessageStream,
+  simulateReadableStream,
+  type UIMessage,
+  type UIMessageChunk,
+} from "ai";
 import { Client } from "millrace-client";
 import { chatTransport, continueAnswer } from "millrace-client/ai-sdk";
 import { start } from "millrace-server";
@@ -46,4 +52,38 @@ test("an answer that a second attempt continues reaches the AI SDK", async () =>
   ]);
   stop.abort();
   await working;
+});
+
+const tool = { toolCallId: "t", toolName: "buy" };
+test.for<[UIMessageChunk[], string[]]>([
+  [[{ type: "abort" }], []],
+  [[{ type: "finish", finishReason: "error" }], []],
+  [[{ type: "tool-input-start", ...tool }], ["output-error"]],
+  [[{ type: "tool-input-available", ...tool, input: {} }], ["output-error"]],
+  [
+    [
+      { type: "tool-input-available", ...tool, input: {} },
+      { type: "tool-output-available", toolCallId: "t", output: "bought" },
+    ],
+    ["output-available"],
+  ],
+])("an answer that ends with %j fails, and the next attempt gets its parts", async ([last, states]) => {
+  await using server = await start();
+  const streams = new Client(server.basin, { endpoints: server.url });
+  await streams.create("answer");
+  const attempt = (generate: (text: string, stored: UIMessageChunk[]) => AsyncIterable<UIMessageChunk>) =>
+    streams.writer("answer", (out) => continueAnswer(out, generate));
+  await expect(
+    attempt(async function* () {
+      yield* [{ type: "start" } as const, ...last];
+    }),
+  ).rejects.toThrow();
+  let message: UIMessage | undefined;
+  await attempt(async function* (_, stored) {
+    const stream = simulateReadableStream({ chunks: stored });
+    for await (message of readUIMessageStream({ stream, terminateOnError: true }));
+    yield { type: "finish" };
+  });
+  expect(message?.parts.map((it) => "state" in it && it.state) ?? []).toEqual(states);
+  expect((await streams.read("answer")).at(-1)).toEqual({ type: "finish" });
 });

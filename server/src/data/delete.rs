@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::args::{StreamPath, described};
 use super::connection::Connection;
 use super::describe::Pages;
-use super::failure::{Exit, Failure, Result};
+use super::failure::{Exit, Result};
 use super::retry::{RETRY_FOR, at_most_once, query};
 use super::{confirm, count_of_streams, note};
 
@@ -132,50 +132,54 @@ async fn require_permission(endpoint: &Shared, path: &StreamPath) -> Result<()> 
     struct Permissions {
         operations: Vec<String>,
     }
-    let route = format!(
-        "permissions?basin={}&stream={}",
-        path.basin,
-        escaped(&path.stream)
-    );
-    let ask = async || endpoint.account(Method::GET, &route).call::<Permissions>().await;
-    match query(RETRY_FOR, ask).await {
-        // S2's API has no such route.
-        Err(error) if error.status() == Some(404) => Ok(()),
-        Err(error) => Err(error.into()),
-        Ok(may)
-            if may
-                .operations
-                .iter()
-                .any(|it| it == Operation::DeleteStream.as_str()) =>
-        {
-            Ok(())
+    // A scope with exactly this name allows only the first.
+    for name in [path.stream.to_string(), format!("{}x", path.stream)] {
+        let route = format!("permissions?basin={}&stream={}", path.basin, escaped(&name));
+        let ask = async || endpoint.account(Method::GET, &route).call::<Permissions>().await;
+        let operations = match query(RETRY_FOR, ask).await {
+            // S2's API has no such route.
+            Err(error) if error.status() == Some(404) => break,
+            may => may?.operations,
+        };
+        if !operations.iter().any(|it| it == Operation::DeleteStream.as_str()) {
+            return Err(Exit::Denied.because(format!(
+                "the token needs the delete-stream permission for all of {path}"
+            )));
         }
-        Ok(_) => Err(Exit::Denied.because(format!(
-            "the token needs the delete-stream permission for all of {path}"
-        ))),
     }
+    Ok(())
 }
 
-/// Returns how many it has deleted, once a list shows no more.
+/// Returns how many it has deleted, once a list shows no more. A few streams that cannot be deleted, such as unfinished
+/// copies, do not keep the others from it.
 async fn delete_all(endpoint: &Shared, path: &StreamPath) -> Result<usize> {
     let (mut deleted, mut progress, mut noted) = (0, Progress::new(), Instant::now());
     for _ in 0..PASSES_MAX {
         let (mut pages, mut is_empty) = (streams_of(endpoint, path), true);
-        while let Some(streams) = pages.next().await? {
+        let mut failures = Vec::new();
+        'pass: while let Some(streams) = pages.next().await? {
             is_empty &= streams.is_empty();
-            let deletions = stream::iter(&streams).map(|it| try_delete(endpoint, path, it));
+            let deletions = stream::iter(&streams).map(async |it| (it, try_delete(endpoint, path, it).await));
             let mut deletions = deletions.buffer_unordered(DELETIONS_AT_ONCE);
-            while let Some(done) = deletions.next().await {
-                let stopped = |why: Failure| {
-                    why.exit
-                        .because(format!("stopped after {}: {why}", count_of_streams(deleted)))
-                };
-                deleted += usize::from(done.map_err(stopped)?);
+            while let Some((stream, done)) = deletions.next().await {
+                match done {
+                    Ok(is_deleted) => deleted += usize::from(is_deleted),
+                    Err(why) => failures.push((stream.name.clone(), why)),
+                }
+                if failures.len() == DELETIONS_AT_ONCE {
+                    break 'pass;
+                }
                 if noted.elapsed().as_secs() >= PROGRESS_SECS {
                     noted = Instant::now();
                     progress.say(&format!("deleted {}", count_of_streams(deleted)));
                 }
             }
+        }
+        if let Some((name, why)) = failures.first() {
+            let deleted = count_of_streams(deleted);
+            return Err(why
+                .exit
+                .because(format!("deleted {deleted}, but not all; stream {name:?}: {why}")));
         }
         if is_empty {
             progress.clear();

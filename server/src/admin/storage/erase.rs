@@ -16,7 +16,7 @@ use crate::admin::reach::note_location;
 const INCOMPLETE: &str = "erasure is incomplete, and can be run again";
 /// The same in every cluster. The node adds what its stores do not list.
 const NOT_COVERED: [&str; 5] = [
-    "names, fencing tokens, Stream-Seq values and error messages from a queue's workers, which are in the metadata",
+    "names, fencing tokens, Stream-Seq values, and labels and error messages of a queue's workers, which are in the metadata",
     "forks, and unfinished copies and restores of streams, until you delete them too",
     "backups, caches, freed disk blocks, and snapshots or replicas of volumes and buckets",
     "unfinished uploads and soft-deleted objects that a bucket leaves out of its listings",

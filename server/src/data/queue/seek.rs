@@ -87,10 +87,16 @@ pub async fn run(args: SeekArgs) -> Result<()> {
     }
     if args.to_end {
         for name in &args.streams {
-            // A worker may have passed the listed tail by then, and would handle records again.
             let listed = queue.query(async || find(&queue.api, name).await).await?;
             let target = args.target(name.clone(), listed.as_ref().map(|it| it.tail));
-            let expected = listed.map(|QueuedStream { tag, next, .. }| ExpectedPosition { tag, next });
+            if listed.as_ref().is_some_and(|it| it.alarm_at.is_some()) {
+                note(&format!(
+                    "millrace: stream {name:?} keeps its alarm, which causes another job"
+                ));
+            }
+            // A worker may have passed the listed tail by then, and would handle records again. --force accepts that.
+            let unforced = listed.filter(|_| !args.force);
+            let expected = unforced.map(|QueuedStream { tag, next, .. }| ExpectedPosition { tag, next });
             tally.seek(&args, &queue, &[target], expected.as_ref()).await?;
         }
     } else {

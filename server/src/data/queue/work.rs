@@ -17,7 +17,7 @@ use millrace_api::json::{
 };
 use millrace_api::limits::{BATCH_RECORDS_MAX, LEASE_MAX, WORKER_LABEL_LEN_MAX};
 use millrace_api::proto::{Header, SequencedRecord};
-use millrace_client::worker::{self, Ack, HeldLease, KeyFailures, LeaseRequest};
+use millrace_client::worker::{self, Ack, HeldLease, LeaseRequest};
 use millrace_http_client::{Error, Resend};
 use reqwest::Method;
 use rustix::io::Errno;
@@ -128,7 +128,6 @@ struct Worker {
     queue: Stream,
     claims: Semaphore,
     backlog: Backlog,
-    key_failures: KeyFailures,
     stop: CancellationToken,
 }
 
@@ -161,7 +160,6 @@ pub async fn run(args: WorkArgs) -> Result<()> {
         args,
         queue,
         claims: Semaphore::new(CLAIMS_MAX),
-        key_failures: KeyFailures::default(),
         stop: CancellationToken::new(),
     };
     let slots = join_all((0..worker.args.jobs).map(async |_| {
@@ -285,9 +283,7 @@ impl Worker {
 
     async fn claim_and_warn(&self, request: ClaimRequest) -> Result<Option<Job>, Error> {
         match self.send_claim(request).await {
-            Err(error)
-                if error.has_code(KeyFailures::CODE) && self.key_failures.tolerates(error.to_string()) =>
-            {
+            Err(error) if error.has_code(worker::OTHER_KEY) => {
                 note(&format!("millrace: warning: {}", Failure::from(error)));
                 Ok(None)
             }
@@ -298,7 +294,6 @@ impl Worker {
     /// Returns the next job, if one has come with the acknowledgement. Fails only if the program cannot be started for
     /// any job.
     async fn handle(&self, programs: &Programs, (job, batch): Job) -> Result<Option<Job>> {
-        self.key_failures.note_job();
         if job.skipped > 0 {
             let records = count_of_records(job.skipped);
             warn(
@@ -537,7 +532,6 @@ mod tests {
             backlog: Backlog::new(0, Duration::ZERO),
             args,
             claims: Semaphore::new(CLAIMS_MAX),
-            key_failures: KeyFailures::default(),
             stop: CancellationToken::new(),
         };
         let lease = Lease {

@@ -117,7 +117,7 @@ export default [
     },
   },
   {
-    name: "recent sorts by the last append, and a prefix is deleted whole or not at all",
+    name: "recent sorts by the last append, and a prefix is deleted as far as possible, or not at all",
     async run(world) {
       const [it, names] = [client(world), Array.from({ length: 120 }, (_, number) => `u/7/${number}`)];
       await Promise.all([...names, "u/70/a"].map((name) => world.durable("PUT", name)));
@@ -129,8 +129,14 @@ export default [
       const narrow = client(world, { S2_ACCESS_TOKEN: token });
       await assert.rejects(narrow.call("deletePrefix", ["u/7/"]), /needs delete-stream for all/);
       await assert.rejects(narrow.call("recent", ["u/7/1"]), /check-tail/);
-      await it.call("deletePrefix", ["u/7/"]);
-      assert.deepEqual(await it.call("recent", ["u/"]), ["u/70/a"]);
+      const exact = await world.api.issueToken({ basins: { prefix: "" }, streams: { exact: "u/7/" }, ops });
+      await assert.rejects(client(world, { S2_ACCESS_TOKEN: exact.token }).call("deletePrefix", ["u/7/"]), /for all/);
+      await world.request("PUT", "/v1/streams/u%2F7%2F!/import", { origin: "x", start: { seq_num: 0, timestamp: 0 } });
+      await assert.rejects(client(world, { CALL_TIMEOUT: "10" }).call("deletePrefix", ["u/7/"]), /u%2F7%2F(!|%21)/);
+      const { streams } = await world.request("GET", "/v1/streams?prefix=u/7/");
+      assert.equal(streams.filter((it) => !it.deleted_at).length, 1);
+      await it.call("deletePrefix", ["u/70/"]);
+      assert.deepEqual(await it.call("recent", ["u/70/"]), []);
     },
   },
   {

@@ -14,15 +14,14 @@ const SHORT = { LEASE: "6" };
 const isAck = ({ path, body }) => /[\w-]{32}/.test(body) && /(ack|claim)$/i.test(path);
 
 /** Starts a worker that is set up wrongly. It must exit, and leave the work to a good one. */
-async function refuses(world, env, message, { attemptsMax = 0, action = "ok" } = {}) {
-  for (const name of "abcdefgh") await world.ask([action], name);
+async function refuses(world, env, message, { attemptsMax = 0 } = {}) {
+  for (const name of "abcdefgh") await world.ask(["ok"], name);
   const worker = world.start(env);
   assert.notEqual(await worker.exited(), 0);
   assert.match(worker.output, message);
   const rows = await world.rows();
   assert.deepEqual(new Set(rows.map((it) => it.next)), new Set([0]));
   assert.ok(rows.reduce((sum, it) => sum + it.attempts, 0) <= attemptsMax, JSON.stringify(rows));
-  return rows.filter((it) => it.attempts > 0).length;
 }
 
 export default [
@@ -166,15 +165,15 @@ export default [
     },
   },
   {
-    name: "SIGTERM ends a program that restarts its worker",
+    name: "SIGTERM ends a program that restarts two workers, of which one is busy",
     kinds: PACKAGES,
     async run(world) {
-      await world.ask(["ok"]);
+      await world.ask(["sleep 3"]);
       const worker = world.start({ RESTARTS: "1" });
-      await world.acknowledged();
+      await worker.printed(/start in/);
       worker.process.kill("SIGTERM");
       await worker.printed(/^returned/m);
-      await world.ask(["ok"]);
+      await world.ask(["ok"], "b");
       assert.deepEqual([await worker.exited(), worker.lines("start").length], ["SIGTERM", 1]);
     },
   },
@@ -330,18 +329,16 @@ export default [
     },
   },
   {
-    name: "a wrong encryption key ends the worker after a few streams",
+    name: "streams with another key do not stop a new worker",
     config: { stream_cipher: "aegis-256" },
-    run: (world) => refuses(world, { S2_ENCRYPTION_KEY: `B${KEY.slice(1)}` }, /key/, { attemptsMax: 7 }),
-  },
-  {
-    name: "a token that cannot fence ends the worker at the third stream",
-    kinds: PACKAGES,
     async run(world) {
-      const scope = { basins: { exact: world.basin }, streams: { prefix: "" }, ops: ["read", "append"] };
-      const env = { S2_ACCESS_TOKEN: (await world.api.issueToken(scope)).token, OPTIONS: '{"concurrency": 1}' };
-      await world.durable("PUT", "out");
-      assert.equal(await refuses(world, env, /fence/, { attemptsMax: 7, action: "write 1" }), 3);
+      world.headers["s2-encryption-key"] = `B${KEY.slice(1)}`;
+      for (const name of "bcdefghijklmnopqrstuvwxyz") await world.ask(["ok"], name);
+      world.headers["s2-encryption-key"] = KEY;
+      await world.ask(["ok"]);
+      const worker = world.start({ S2_ENCRYPTION_KEY: KEY });
+      await until("it is acknowledged", async () => worker.exit || (await world.row()).next === 1);
+      assert.equal(worker.exit, undefined);
     },
   },
   {

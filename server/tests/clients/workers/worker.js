@@ -98,8 +98,11 @@ if (env.CALLS) {
   if (env.LOGS_REJECTIONS) process.on("unhandledRejection", console.error);
   const more = runInThisContext(`(${env.OPTIONS ?? "{}"})`);
   if (env.OWN_HANDLER) process.once("SIGTERM", () => setTimeout(process.exit, 10_000, 7));
-  do {
-    await client.work("jobs", handlers[env.HANDLER ?? "handle"], { ...options, ...more });
-    console.log("returned");
-  } while (env.RESTARTS);
+  const work = async () => {
+    do {
+      await client.work("jobs", handlers[env.HANDLER ?? "handle"], { ...options, ...more });
+      console.log("returned");
+    } while (env.RESTARTS);
+  };
+  await Promise.all([work(), env.RESTARTS && work()]);
 }

@@ -151,6 +151,15 @@ async def serve_calls():
             print("result", json.dumps({"error": f"{type(error).__name__}: {error}"}))
 
 
+async def restart_two():
+    async def restart():
+        while True:
+            await client.work("jobs", handle)
+            print("returned")
+
+    await asyncio.gather(restart(), restart())
+
+
 async def beside_a_server(working):
     await asyncio.gather(working, asyncio.Event().wait())
 
@@ -165,7 +174,4 @@ else:
         asyncio.new_event_loop().run_until_complete(beside_a_server(working))
     if "OWN_HANDLER" in env:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
-    asyncio.run(working)
-    while "RESTARTS" in env:
-        print("returned")
-        asyncio.run(client.work("jobs", handle))
+    asyncio.run(restart_two() if "RESTARTS" in env else working)

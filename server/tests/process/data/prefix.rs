@@ -225,6 +225,11 @@ async fn deleting_a_prefix_needs_a_slash_and_a_confirmation_and_leaves_no_stream
                 "for all of test-basin/u/7/",
             ),
             (
+                "$M delete $B/u/7/ --prefix --yes --token $($M token issue e --streams =u/7/ --ops list-streams,delete-stream --data-dir node-data)",
+                5,
+                "for all of test-basin/u/7/",
+            ),
+            (
                 "echo yes | $M delete $B/u/7/ --prefix",
                 2,
                 "would delete 2 streams",
@@ -243,4 +248,13 @@ async fn deleting_a_prefix_needs_a_slash_and_a_confirmation_and_leaves_no_stream
     assert!(ran.says("can create them again"));
     assert_eq!(ran.assert_ok().json()["streams"], 3);
     assert_eq!(shell.ok("$M list $B").await, "test-basin/u/70/a\n");
+
+    // One deletion is refused, among more than run at once.
+    shell
+        .ok("for name in $(seq 80); do $M create $B/u/7/$name; done")
+        .await;
+    let ran = shell
+        .run_with_race(delete, is_deletion, "true", Some(StatusCode::FORBIDDEN))
+        .await;
+    assert!(ran.says("deleted 79 streams, but not all"));
 }

@@ -61,6 +61,28 @@ async fn an_operator_skips_one_bad_record_and_learns_of_deleted_ones() -> Result
 }
 
 #[tokio::test]
+async fn only_a_forced_seek_to_the_end_goes_on_if_the_position_has_moved() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    shell
+        .ok("$M create $B/jobs --queue s; seq 4 | $M append $S")
+        .await;
+    for (option, next, says) in [("", 1, "is unchanged"), ("--force", 2, "")] {
+        shell.ok("$M seek $B/jobs s --to 0").await;
+        let is_seek = |request: &mut hyper::Request<_>| request.uri().path().ends_with("/seek");
+        let (seek, race) = (
+            format!("seek $B/jobs s --to-end {option}"),
+            format!("$M seek $B/jobs s --to {next}"),
+        );
+        let ran = shell.run_with_race(&seek, is_seek, &race, None).await;
+        if says.is_empty() {
+            ran.assert_ok();
+        } else {
+            assert!(ran.says(says));
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_restore_keeps_the_keys_of_its_records_and_gives_new_records_new_ones() -> Result<()> {
     let (shell, _, server) = Shell::start(&[]).await;
     shell
