@@ -761,7 +761,7 @@ paths:
                   minimum: 0
                   description: >-
                     If the next job's records are larger, this claim gets 204 and the job waits for a claim without this
-                    limit. It bounds what many concurrent claims can put on a slow link.
+                    limit. It bounds what many concurrent claims can put on a slow link. The records still count as read.
                 ack:
                   type: object
                   description: >-

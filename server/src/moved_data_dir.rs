@@ -1,4 +1,4 @@
-//! Ends the process if its data directory is moved, replaced or removed.
+//! Ends the process if its data directory is moved, replaced, emptied or removed.
 //!
 //! RocksDB and the log create their files by path. They would write them into whatever is at that path now, even during
 //! a graceful stop. After a removal, appends would go into files that nobody can open again.
@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millrace_server::output;
@@ -16,21 +16,21 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct Watch {
     path: PathBuf,
-    /// While it is open, no other directory gets its inode.
-    directory: File,
+    /// The directory's lock file, once the node has created it. While it is open, no other file gets its inode.
+    lock: OnceLock<File>,
 }
 
 impl Watch {
     pub fn start(path: &Path) -> io::Result<Arc<Self>> {
-        let (path, directory) = (std::path::absolute(path)?, File::open(path)?);
-        let watch = Arc::new(Self { path, directory });
+        let (path, lock) = (std::path::absolute(path)?, OnceLock::new());
+        let watch = Arc::new(Self { path, lock });
         let own = watch.clone();
         std::thread::Builder::new()
             .name("data-dir".into())
             .spawn(move || {
                 loop {
-                    std::thread::sleep(INTERVAL);
                     own.check();
+                    std::thread::sleep(INTERVAL);
                 }
             })?;
         Ok(watch)
@@ -38,14 +38,19 @@ impl Watch {
 
     /// A failing disk proves no move, and is reported by those who write to it.
     pub fn check(&self) {
-        let is_moved = match (self.directory.metadata(), self.path.metadata()) {
+        let path = self.path.join("lock");
+        let Some(lock) = self.lock.get() else {
+            let _ = File::open(path).map(|it| self.lock.set(it));
+            return;
+        };
+        let is_moved = match (lock.metadata(), path.metadata()) {
             (Ok(open), Ok(named)) => (open.dev(), open.ino()) != (named.dev(), named.ino()),
             (_, Err(error)) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
             (Err(_), Ok(_)) => false,
         };
         if is_moved {
             output::note(&format!(
-                "millrace: the data directory {} was moved, replaced or removed, so the node exits. If it was moved, \
+                "millrace: the data directory {} was moved, replaced or emptied, so the node exits. If it was moved, \
                  start the node on its new path\n",
                 self.path.display()
             ));

@@ -97,7 +97,11 @@ pub fn run(
             met = precondition => met?,
             () = &mut stop => return Ok(()),
         }
-        let (interrupt, data_dir) = (CancellationToken::new(), config.data_dir.clone());
+        // Already now, because a start can wait for other nodes for any length of time.
+        let watch = config.data_dir.as_deref().map(moved_data_dir::Watch::start).transpose();
+        let watch = watch.context("failed to watch the data directory")?;
+        let check_data_dir = || watch.iter().for_each(|it| it.check());
+        let interrupt = CancellationToken::new();
         let mut start = Node::start_unless(config, env, interrupt.clone());
         let node = tokio::select! {
             node = &mut start => node.map_err(|error| match error {
@@ -108,6 +112,7 @@ pub fn run(
                 error => start_failure(error),
             })?,
             () = &mut stop => {
+                check_data_dir();
                 interrupt.cancel();
                 // Storage that is down can keep a start waiting, and nothing was applied yet.
                 let patience = if has_to_leave { Duration::MAX } else { INTERRUPT_TIMEOUT };
@@ -118,8 +123,7 @@ pub fn run(
                 };
             }
         };
-        let watch = data_dir.as_deref().map(moved_data_dir::Watch::start).transpose();
-        let watch = watch.context("failed to open the data directory")?;
+        check_data_dir();
         announce(&format!("{scheme}://{}", node.http_addr()));
         if !express && mode != Mode::Dev {
             output::announce("Express is not configured; all streams are served as Standard");
@@ -127,7 +131,7 @@ pub fn run(
         serving(&node);
         let stop = async {
             stop.await;
-            watch.inspect(|it| it.check());
+            check_data_dir();
         };
         outcome(node.run(stop).await)
     })

@@ -74,19 +74,19 @@ export function chatTransport({ api = "/api/chat", fetch: send, onRetry }: ChatT
 }
 
 /** The chunks that end the parts which an attempt has left open. A page would show those as unfinished for ever. */
-function endsOf(stored: Json[]): Iterable<Json> {
+function endsOf(stored: Json[]): Json[] {
   const [ends, errorText] = [new Map<string, Json>(), "The worker was interrupted."];
-  for (const { type, id, toolCallId, toolName, dynamic } of stored) {
+  for (const { type, id, toolCallId, toolName, dynamic, preliminary } of stored) {
     const [, kind, event] = /^(text|reasoning)-(start|end)$/.exec(type) ?? [];
     const tool = { toolCallId, dynamic, errorText };
     if (event === "start") ends.set(`${kind} ${id}`, { type: `${kind}-end`, id });
     else if (event === "end") ends.delete(`${kind} ${id}`);
     else if (type === "tool-input-start")
-      ends.set(toolCallId, { type: "tool-input-error", ...tool, toolName, input: "" });
+      ends.set(toolCallId, { type: "tool-input-error", ...tool, toolName, input: {} });
     else if (type === "tool-input-available") ends.set(toolCallId, { type: "tool-output-error", ...tool });
-    else if (type !== "tool-input-delta") ends.delete(toolCallId);
+    else if (/^tool-(output-|input-error)/.test(type) && !preliminary) ends.delete(toolCallId);
   }
-  return ends.values();
+  return [...ends.values()];
 }
 
 /**
@@ -101,17 +101,27 @@ export async function continueAnswer(
   const stored = out.values;
   let isFinished = stored.some((it) => it.type === "finish");
   if (!isFinished) {
-    const ends = [...endsOf(stored)];
+    const [ends, step] = [endsOf(stored), [] as Json[]];
+    let isCut = false;
     for (const end of ends) await out.write(end);
     const text = stored.map((it) => (it.type === "text-delta" ? it.delta : "")).join("");
     for await (const chunk of await generate(text, [...stored, ...ends])) {
       if (chunk.type === "error" || chunk.type === "abort" || chunk.finishReason === "error") {
         throw new Error(`the model failed: ${chunk.errorText ?? chunk.reason ?? chunk.finishReason ?? "aborted"}`);
       }
+      if (chunk.type === "finish-step") {
+        // After this chunk, the page would refuse the end of a text.
+        const open = endsOf(step.splice(0)).filter((it) => !it.toolCallId);
+        for (const end of open) await out.write(end);
+        isCut = open.length > 0;
+      }
+      // The SDK adds this chunk if the provider's stream breaks off.
+      if (isCut && chunk.finishReason === "other") break;
+      if (!chunk.type.endsWith("-delta")) step.push(chunk);
       isFinished ||= chunk.type === "finish";
       if (chunk.type !== "start" || stored.length === 0) await out.write(chunk);
     }
   }
-  if (!isFinished) throw new Error('the answer has ended without a "finish" chunk');
+  if (!isFinished) throw new Error("the model's stream ended before the answer was finished");
   await out.close();
 }

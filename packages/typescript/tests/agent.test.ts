@@ -58,6 +58,21 @@ const tool = { toolCallId: "t", toolName: "buy" };
 test.for<[UIMessageChunk[], string[]]>([
   [[{ type: "abort" }], []],
   [[{ type: "finish", finishReason: "error" }], []],
+  [[{ type: "text-start", id: "1" }, { type: "finish-step" }, { type: "finish", finishReason: "other" }], ["done"]],
+  [
+    [
+      { type: "tool-input-available", ...tool, input: {} },
+      { type: "tool-approval-request", toolCallId: "t", approvalId: "a" },
+    ],
+    ["output-error"],
+  ],
+  [
+    [
+      { type: "tool-input-available", ...tool, input: {} },
+      { type: "tool-output-available", toolCallId: "t", output: "loading", preliminary: true },
+    ],
+    ["output-error"],
+  ],
   [[{ type: "tool-input-start", ...tool }], ["output-error"]],
   [[{ type: "tool-input-available", ...tool, input: {} }], ["output-error"]],
   [

@@ -215,12 +215,18 @@ async fn a_node_that_others_reach_warns_that_it_asks_for_no_tokens() {
 }
 
 #[tokio::test]
-async fn a_node_exits_if_its_data_directory_is_replaced() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let mut node = millrace(&["server", "--http-addr=127.0.0.1:0", "--data-dir"]);
-    let server = start(node.arg(&data), dir.path()).await;
-    std::fs::rename(&data, dir.path().join("saved")).unwrap();
-    std::fs::create_dir(&data).unwrap();
-    eventually("it exits", async || server.output().contains("so the node exits")).await;
+async fn a_node_exits_if_its_data_directory_is_replaced_or_emptied() {
+    for script in ["mv data saved; mkdir data; touch data/lock", "rm -rf data/*"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = millrace(&["server", "--http-addr=127.0.0.1:0", "--data-dir"]);
+        let server = start(node.arg(dir.path().join("data")), dir.path()).await;
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", script])
+            .current_dir(&dir)
+            .status()
+            .await
+            .unwrap();
+        eventually("it exits", async || server.output().contains("so the node exits")).await;
+    }
 }

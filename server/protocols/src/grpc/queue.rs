@@ -68,7 +68,6 @@ async fn claim(mut request: Request) -> Reply {
         claimed,
         parts,
         mut memory,
-        ..
     }) = access.claim(&basin, &queue, options).await?
     else {
         return Ok(reply::message(&no_job));

@@ -52,7 +52,6 @@ pub(super) async fn claim(
         claimed,
         parts,
         mut memory,
-        ..
     }) = call.access.claim(&basin, &queue, options).await?
     else {
         return Ok(reply::empty(StatusCode::NO_CONTENT));

@@ -61,8 +61,6 @@ pub struct Job {
     pub parts: Vec<Bytes>,
     /// Reserved for the response.
     pub memory: ReadMemory,
-    /// Counted as read only if the job is delivered.
-    pub metered_bytes: usize,
 }
 
 impl Queue<'_> {
@@ -291,7 +289,6 @@ impl Queue<'_> {
             return Ok(None);
         }
         grant.keep();
-        self.ctx.exchange.read(job.metered_bytes);
         Ok(Some(job))
     }
 

@@ -63,6 +63,7 @@ impl Reader<'_> {
             }
             break (batch, view);
         };
+        self.queue.ctx.exchange.read(batch.metered_bytes);
         let next = first + batch.count as u64;
         let tag = if planted(Bug::QueueRestoreKeepsTag) {
             self.stream.identity().tag
@@ -84,7 +85,6 @@ impl Reader<'_> {
             claimed,
             parts: without_commands(&batch.parts)?,
             memory,
-            metered_bytes: batch.metered_bytes,
         };
         Ok((job, view.tail.seq_num))
     }

@@ -61,7 +61,8 @@ pub struct SeekArgs {
 
     /// End the leases of streams that workers have
     ///
-    /// Such a worker cannot acknowledge its job, but may go on with it until it next extends its lease.
+    /// Such a worker cannot acknowledge its job, but may go on with it until it next extends its lease. With
+    /// --to-end, records that are appended while the command runs can be handled twice.
     #[arg(long)]
     force: bool,
 
