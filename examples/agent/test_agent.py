@@ -50,7 +50,8 @@ def test_turns_are_answered_once_and_in_order(millrace):
             for turn in "a", "a", "b":
                 await browser.put(f"/chats/c/{turn}", json={"text": turn})
             assert await replies(streams, 2) == [f"You asked: {turn} 1 2".split() for turn in "ab"]
-            assert (await browser.get("/chats")).json()[0] == {"chat": "c", "title": "a"}
+            chats = [{"chat": "c", "title": "a"}, {"chat": "other", "title": "elsewhere"}]
+            assert (await browser.get("/chats")).json() == chats
 
     asyncio.run(run())
 
