@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
 use crate::serve::DEV_LOG;
-use crate::{banner, container};
+use crate::{banner, container, signals};
 
 /// The cluster port of a node is its HTTP port plus this.
 const CLUSTER_PORT_DISTANCE: u16 = 1000;
@@ -202,7 +202,8 @@ pub fn spawn(
     lines: &mpsc::Sender<String>,
 ) -> anyhow::Result<Node> {
     let mut process = command
-        .stdin(Stdio::null())
+        .env(signals::STOP_WITH_INPUT, "1")
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)

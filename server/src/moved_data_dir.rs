@@ -1,4 +1,4 @@
-//! Ends the process if its data directory is moved, replaced, emptied or removed.
+//! Ends the process if its data directory, or the directory with its log, is moved, replaced, emptied or removed.
 //!
 //! RocksDB and the log create their files by path. They would write them into whatever is at that path now, even during
 //! a graceful stop. After a removal, appends would go into files that nobody can open again.
@@ -11,8 +11,26 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millrace_server::output;
+use millrace_server_node::config::NodeConfig;
+use millrace_wal::zone::LOG_DIR;
+use url::Url;
 
 const INTERVAL: Duration = Duration::from_millis(250);
+
+pub fn watch(config: &NodeConfig) -> io::Result<Vec<Arc<Watch>>> {
+    // Only a standalone node keeps a log in its store.
+    let store = config.store.as_deref().filter(|_| config.cluster.is_none());
+    let store = store.and_then(|url| Url::parse(url).ok().filter(|it| it.scheme() == "file"));
+    let log = store
+        .and_then(|url| url.to_file_path().ok())
+        .map(|it| it.join(LOG_DIR));
+    config
+        .data_dir
+        .iter()
+        .chain(&log)
+        .map(|path| Watch::start(path))
+        .collect()
+}
 
 pub struct Watch {
     path: PathBuf,
@@ -21,7 +39,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub fn start(path: &Path) -> io::Result<Arc<Self>> {
+    fn start(path: &Path) -> io::Result<Arc<Self>> {
         let (path, lock) = (std::path::absolute(path)?, OnceLock::new());
         let watch = Arc::new(Self { path, lock });
         let own = watch.clone();
@@ -50,7 +68,7 @@ impl Watch {
         };
         if is_moved {
             output::note(&format!(
-                "millrace: the data directory {} was moved, replaced or emptied, so the node exits. If it was moved, \
+                "millrace: the directory {} was moved, replaced or emptied, so the node exits. If it was moved, \
                  start the node on its new path\n",
                 self.path.display()
             ));

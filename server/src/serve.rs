@@ -98,9 +98,8 @@ pub fn run(
             () = &mut stop => return Ok(()),
         }
         // Already now, because a start can wait for other nodes for any length of time.
-        let watch = config.data_dir.as_deref().map(moved_data_dir::Watch::start).transpose();
-        let watch = watch.context("failed to watch the data directory")?;
-        let check_data_dir = || watch.iter().for_each(|it| it.check());
+        let watches = moved_data_dir::watch(&config).context("failed to watch the data directory")?;
+        let check_data_dir = || watches.iter().for_each(|it| it.check());
         let interrupt = CancellationToken::new();
         let mut start = Node::start_unless(config, env, interrupt.clone());
         let node = tokio::select! {
@@ -171,7 +170,7 @@ pub fn surroundings() -> Env {
     env
 }
 
-/// Resolves at SIGTERM or Ctrl-C, and when the terminal of `millrace dev` or `millrace lite` is closed.
+/// Resolves at SIGTERM or Ctrl-C, when the terminal of `millrace dev` or `millrace lite` is closed, and when `dev` is killed.
 pub fn stop_signal(mode: Mode) -> anyhow::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
@@ -182,6 +181,7 @@ pub fn stop_signal(mode: Mode) -> anyhow::Result<impl Future<Output = ()>> {
             _ = terminate.recv() => (),
             _ = interrupt.recv() => socket_activation::expect_restart(),
             () = terminal_closed, if mode != Mode::Server => (),
+            () = signals::parent_ended() => (),
         }
     })
 }

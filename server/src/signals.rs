@@ -1,4 +1,4 @@
-//! SIGHUP, and the terminal that may be behind it.
+//! SIGHUP, and the terminal or parent process whose end stops a node.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use millrace_server_base::process::Process;
 use tokio::signal::unix::{SignalKind, signal};
+
+/// `millrace dev` sets this variable for its nodes. Their input is a pipe, which the system closes however `dev` ends.
+pub const STOP_WITH_INPUT: &str = "_MILLRACE_STOP_WITH_INPUT";
 
 /// Time between two looks at the terminal. Some terminals send SIGHUP before they close.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,6 +53,20 @@ pub fn terminal_closed() -> io::Result<impl Future<Output = ()>> {
             tokio::time::sleep(TERMINAL_INTERVAL).await;
         }
     })
+}
+
+/// Resolves when the `millrace dev` that started this node has ended.
+pub async fn parent_ended() {
+    if std::env::var_os(STOP_WITH_INPUT).is_none() {
+        std::future::pending::<()>().await;
+    }
+    // A read of Tokio's `stdin` would keep the runtime from shutting down.
+    let (reading, ended) = tokio::sync::oneshot::channel::<()>();
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        drop(reading);
+    });
+    let _ = ended.await;
 }
 
 /// A terminal that was closed no longer counts as one.

@@ -215,11 +215,17 @@ async fn a_node_that_others_reach_warns_that_it_asks_for_no_tokens() {
 }
 
 #[tokio::test]
-async fn a_node_exits_if_its_data_directory_is_replaced_or_emptied() {
-    for script in ["mv data saved; mkdir data; touch data/lock", "rm -rf data/*"] {
+async fn a_node_exits_if_its_data_directory_or_store_is_replaced_or_emptied() {
+    for script in [
+        "mv data saved; mkdir data; touch data/lock",
+        "rm -rf data/*",
+        "rm -rf store",
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let mut node = millrace(&["server", "--http-addr=127.0.0.1:0", "--data-dir"]);
-        let server = start(node.arg(dir.path().join("data")), dir.path()).await;
+        node.arg(dir.path().join("data"));
+        node.arg(format!("--store=file://{}/store", dir.path().display()));
+        let server = start(&mut node, dir.path()).await;
         let mut shell = Command::new("sh");
         shell
             .args(["-c", script])

@@ -35,7 +35,7 @@ use super::{
 use crate::{DeadKey, Proof};
 
 /// Beside the files of the store. No key is like it, so no store lists it.
-pub(super) const LOG_DIR: &str = "wal+log";
+pub const LOG_DIR: &str = "wal+log";
 /// An object that is there as long as the log is.
 pub(super) const SIGN: &str = "wal-in-log";
 /// What the directory is called while it is removed.

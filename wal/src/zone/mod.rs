@@ -47,7 +47,7 @@ pub use handle::{Pages, StoreHandle, with_timeout};
 pub use key::{KEY_LEN_MAX, check_key, check_prefix};
 pub use leftover::Leftover;
 pub use local::{LocalStore, create_dir_durably};
-pub use logged::{LoggedStore, Use, check_whole};
+pub use logged::{LOG_DIR, LoggedStore, Use, check_whole};
 pub use memory::MemoryStore;
 pub use object::{ObjectStoreClients, ObjectStoreOptions, ObjectStoreZone};
 pub use open::{StoreEnvOptions, open_url};

@@ -54,6 +54,18 @@ async fn commands_find_a_cluster_also_after_a_kill() {
 }
 
 #[tokio::test]
+async fn the_nodes_of_a_cluster_stop_when_dev_is_killed() {
+    let (shell, mut dev) = start("--nodes 2 --http-addr 127.0.63.8:18080", "Ctrl-C").await;
+    shell
+        .ok("until cat millrace-data/node-{1,2}.pid > pids; do [ $SECONDS -lt 50 ]; sleep 0.1; done")
+        .await;
+    dev.kill().await.unwrap();
+    let unlocked =
+        "for n in 1 2; do flock -w 40 millrace-data/node-$n/lock true || { kill $(cat pids); exit 1; }; done";
+    shell.ok(unlocked).await;
+}
+
+#[tokio::test]
 async fn commands_find_the_home_of_several_locations_and_say_so() {
     let (shell, mut dev) = start(
         "--locations us,eu --auth tokens --root-token-file token --http-addr 127.0.63.2:18080",
