@@ -108,6 +108,8 @@ features! {
     Alarms since 7,
     /// Owners answer at once only while their lease is fresh, so the leader expires a suspected one early.
     FreshLeases since 7,
+    /// A takeover that finds an acknowledged chunk lost tells queues, watches and readers, as a repair does.
+    TakeoverLosses since 7,
 }
 
 impl Version {

@@ -113,6 +113,7 @@ pub(super) fn world_at(version: Version) -> Vec<Command> {
             Command::from(ForgetProducers {
                 stream: StreamId(id),
                 through,
+                takeover: None,
             })
         }));
     }

@@ -43,6 +43,7 @@ pub mod lease;
 pub mod loads;
 pub mod log;
 pub mod losses;
+mod lost_records;
 pub mod message;
 pub mod move_trace;
 pub mod moving;

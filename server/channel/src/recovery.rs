@@ -32,10 +32,11 @@ use millrace_api::id::{
 };
 use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::proto;
-use millrace_metadata::command::{ActivateChannel, AssignChannel, SealEpoch};
+use millrace_metadata::command::{ActivateChannel, AssignChannel, SealEpoch, Takeover};
 use millrace_metadata::error::StoreError;
 use millrace_metadata::query::{ChannelRecord, ChannelStreamlet, Producers, Slot};
 use millrace_metadata::refused::Refused;
+use millrace_metadata::version::Feature;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_base::env::Env;
@@ -58,6 +59,7 @@ use super::streamlet::{Streamlet, StreamletStart, Streamlets};
 use super::writer_table::WriterTable;
 use super::writers::{Sequenced, Writers};
 use crate::claims::ClaimError;
+use crate::lost_records;
 use crate::wals::NoWal;
 
 /// Chunks whose commands or writer tables are read at a time.
@@ -133,6 +135,7 @@ pub async fn take_over(
 ) -> Result<TakenOver, RecoveryError> {
     let started = Instant::now();
     let Owner { node, incarnation } = owner;
+    let mut accepts_loss = !meta.state().version()?.has(Feature::TakeoverLosses);
     for _ in 0..CLAIMS_MAX {
         let epoch = meta
             .propose(AssignChannel {
@@ -144,9 +147,13 @@ pub async fn take_over(
             .traced(info_span!(target: WORK, "assign"))
             .await?;
         let nonce = Nonce(env.random_u128());
-        let (fold, first_slot) = replay(channel, epoch, nonce, meta, wal)
+        let replayed = replay(channel, epoch, nonce, accepts_loss, meta, wal)
             .traced(info_span!(target: WORK, "replay"))
             .await?;
+        let Some((fold, first_slot)) = replayed else {
+            accepts_loss = true;
+            continue;
+        };
         meta.propose(ActivateChannel { channel, epoch })
             .traced(info_span!(target: WORK, "activate"))
             .await?;
@@ -200,32 +207,46 @@ pub async fn take_over(
 }
 
 /// Ends the earlier epochs and folds their chunks. Also returns the first free slot of the current epoch.
+///
+/// `None` if it has announced a loss instead, after which the channel needs a new epoch.
 async fn replay(
     channel: ChannelId,
     epoch: Epoch,
     nonce: Nonce,
+    accepts_loss: bool,
     meta: &Meta,
     wal: &Wal,
-) -> Result<(Fold, ChunkSeq), RecoveryError> {
+) -> Result<Option<(Fold, ChunkSeq)>, RecoveryError> {
     let record = channel_record(channel, meta)?;
     must_be_current(&record, epoch)?;
     let history = history(&record);
     let mut fold = Fold::new(meta.state().open_streamlets(channel)?, Instant::now());
-    let judge = MetaJudge { meta: meta.clone() };
+    let judge = MetaJudge {
+        meta: meta.clone(),
+        accepts_loss,
+    };
     let recovered = millrace_wal::recover(wal, &history, &judge, nonce, |chunk, footer| {
         fold.chunk(chunk, footer);
     })
-    .await?;
+    .await;
+    let recovered = match recovered {
+        Err(millrace_wal::RecoveryError::ChunkLost) => None,
+        recovered => Some(recovered?),
+    };
     if let Some(broken) = fold.broken.take() {
         return Err(broken);
     }
+    let Some(recovered) = recovered else {
+        lost_records::announce(meta, Takeover { channel, epoch }, fold.tails()).await?;
+        return Ok(None);
+    };
     let commands = std::mem::take(&mut fold.commands);
     fold.apply_commands(read_commands(wal, commands).await?);
     let tables = fold.writer_tables();
     fold.apply_tables(read_tables(wal, tables, WriterTable::parse).await?);
     let stamps = std::mem::take(&mut fold.stamps).into_values().collect();
     fold.apply_stamps(read_tables(wal, stamps, |body| Producers::decode(&body)).await?);
-    Ok((fold, recovered.next_slot))
+    Ok(Some((fold, recovered.next_slot)))
 }
 
 /// Writes an empty chunk into the epoch's first free slot. Whoever else would write there is fenced from then on.
@@ -319,10 +340,15 @@ fn extents(record: &ChannelRecord) -> Vec<Extent> {
 /// The metadata group decides where epochs end.
 struct MetaJudge {
     meta: Meta,
+    accepts_loss: bool,
 }
 
 #[async_trait]
 impl Judge for MetaJudge {
+    fn accepts_loss(&self) -> bool {
+        self.accepts_loss
+    }
+
     async fn seal_epoch(
         &self,
         channel: ChannelId,
@@ -570,6 +596,14 @@ impl Fold {
                     .apply(&mut folded.start.trim, seq_num, &command),
             }
         }
+    }
+
+    fn tails(&self) -> Vec<(StreamId, SeqNum)> {
+        let tail = |folded: &Folded| {
+            let brought = folded.brought.iter().map(|it| it.header.end_seq());
+            brought.fold(folded.start.tail.seq_num, SeqNum::max)
+        };
+        self.streams.iter().map(|(id, it)| (*id, tail(it))).collect()
     }
 
     /// The last table of each stream's writers.

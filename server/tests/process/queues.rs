@@ -56,7 +56,7 @@ pub async fn append(server: &Server, stream: &str, body: &str) -> Result<u64> {
     server.api().in_basin(BASIN).append(stream, body).await
 }
 
-async fn claim(server: &Server) -> Result<Job> {
+pub async fn claim(server: &Server) -> Result<Job> {
     Ok(queue(server)?
         .claim(ClaimOptions::default())
         .await?

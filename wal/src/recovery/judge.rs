@@ -33,4 +33,10 @@ pub trait Judge: Send + Sync {
 
     /// The record of `epoch`, by a linearizable read; `None` if it has no recorded end.
     async fn verdict(&self, channel: ChannelId, epoch: Epoch) -> Result<Option<SealedEpoch>, JudgeError>;
+
+    /// Whether an epoch may end at an acknowledged chunk that the store has lost. If not, the recovery fails with
+    /// [`ChunkLost`](super::RecoveryError::ChunkLost).
+    fn accepts_loss(&self) -> bool {
+        true
+    }
 }

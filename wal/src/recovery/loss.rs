@@ -1,10 +1,10 @@
-//! Reports an epoch that a takeover ended at a chunk which the store has lost.
+//! Finds out whether an epoch ends at a chunk which the store has lost.
 //!
 //! Chunks are written in parallel, so a crash often leaves some behind an empty slot. None of those was acknowledged. But
 //! each chunk [records](crate::ChunkMeta::durable_end) how far its epoch was durable, so a later chunk proves it if the
 //! empty slot once had a chunk. Nothing proves the loss of an epoch's last chunks.
 //!
-//! This runs beside the new epoch, and only if a listing showed objects behind the end. It never delays a takeover.
+//! Nothing is read unless a listing showed objects behind the end.
 
 use std::sync::atomic::Ordering;
 
@@ -16,9 +16,16 @@ use crate::quorum::Wal;
 /// Times that a chunk is read before the one before it is tried.
 const ATTEMPTS: u32 = 8;
 
-/// `end` is the recorded end of an epoch, and `behind` has the slots after it that have an object, in order.
+/// `end` is the sealed end of an epoch, and `behind` has the slots after it that have an object, in order. A takeover waits
+/// for this, so it gives up after the time of one read.
+pub(super) async fn is_proven(wal: &Wal, end: ChunkId, behind: &[u64]) -> bool {
+    let read = tokio::time::timeout(wal.options().read_timeout, durable_end(wal, end, behind));
+    matches!(read.await, Ok(Some(durable_end)) if durable_end > end.slot)
+}
+
+/// Logs and counts a loss, once `end` is recorded.
 pub(super) async fn report(wal: Wal, end: ChunkId, behind: Vec<u64>) {
-    let Some(durable_end) = durable_end(&wal, end, behind).await else {
+    let Some(durable_end) = durable_end(&wal, end, &behind).await else {
         return;
     };
     let dropped = durable_end.0.saturating_sub(end.slot.0);
@@ -35,9 +42,9 @@ pub(super) async fn report(wal: Wal, end: ChunkId, behind: Vec<u64>) {
 }
 
 /// What the last readable chunk says. The other objects are seals of interrupted takeovers.
-async fn durable_end(wal: &Wal, end: ChunkId, behind: Vec<u64>) -> Option<ChunkSeq> {
+async fn durable_end(wal: &Wal, end: ChunkId, behind: &[u64]) -> Option<ChunkSeq> {
     let mut rng = wal.rng(end.channel, end.epoch);
-    for slot in behind.into_iter().rev().map(ChunkSeq) {
+    for slot in behind.iter().rev().copied().map(ChunkSeq) {
         for attempt in 1..=ATTEMPTS {
             match wal.footer(ChunkId { slot, ..end }).await {
                 Ok(Some(footer)) => return footer.meta.durable_end(),

@@ -16,7 +16,7 @@
 //! 2. *Walk*: slot by slot. A chunk in any zone belongs to the epoch, because it may have been acknowledged. A slot
 //!    that no zone has is sealed, and with `Z - q + 1` seals the epoch ends there.
 //! 3. *Adoption*: from the first chunk on that is not known to be in `q` zones, all are written again, in order.
-//! 4. *Verdict*: the [`Judge`] records the end. Only what it recorded counts, and nothing was shown before.
+//! 4. *Verdict*: the [`Judge`] records the end. Only what it recorded counts.
 //!
 //! An epoch that was never active has at most unproven copies, and is closed unread. If a verdict says that it adopted
 //! `m` slots, it has exactly these.

@@ -37,6 +37,9 @@ pub enum RecoveryError {
     /// What is stored does not follow the rules, or a later release wrote it.
     #[error("corrupt: {0}")]
     Corrupt(String),
+    /// The store has lost an acknowledged chunk. All chunks before it were visited, and no end is recorded.
+    #[error("the store has lost an acknowledged chunk")]
+    ChunkLost,
 }
 
 impl From<TooFewZones> for RecoveryError {
@@ -170,6 +173,12 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
             );
         }
         let end = self.id(epoch, start + slots.len() as u64);
+        if !self.judge.accepts_loss() && loss::is_proven(self.wal, end, &behind).await {
+            for (slot, found) in (start..).zip(&slots) {
+                self.visit(self.id(epoch, slot), &found.index);
+            }
+            return Err(RecoveryError::ChunkLost);
+        }
         let kept = slots
             .iter()
             .position(|slot| !slot.at_quorum)

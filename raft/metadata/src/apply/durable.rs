@@ -5,7 +5,7 @@ use millrace_api::config::StreamConfig;
 use millrace_api::id::StreamId;
 
 use super::stream::{self, answer};
-use super::{Outcome, basin, churn, import, placement, purge, queue, quotas, rewrite};
+use super::{Outcome, basin, channel, churn, import, placement, purge, queue, quotas, rewrite};
 use crate::command::{
     ActivateStream, CreateDurableStream, ExpireStream, FinishFork, ForgetProducers, Outcome as Did,
     RenewStream, Response, SetUptime,
@@ -146,6 +146,9 @@ pub fn expire(txn: &mut Txn<'_>, c: &ExpireStream, index: u64) -> Outcome<Respon
 }
 
 pub fn forget_producers(txn: &mut Txn<'_>, c: &ForgetProducers, index: u64) -> Outcome<Response> {
+    if let Some(takeover) = c.takeover {
+        channel::owned(txn, takeover.channel, takeover.epoch)?;
+    }
     let record = import::live(txn, c.stream)?;
     rewrite::forget_producers(txn, c.stream, c.through, None)?;
     queue::rewind(txn, &record, c.through)?;

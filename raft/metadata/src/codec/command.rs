@@ -60,6 +60,7 @@ messages! {
     ImportedState = pb::ImportedState { settings, closed_at, stream_seq };
     Quota = pb::Quota { token, most };
     ReleasedChannel = pb::release_channels::Channel { channel, epoch, sealed_end };
+    Takeover = pb::forget_producers::Takeover { channel, epoch };
 }
 
 tuples! {

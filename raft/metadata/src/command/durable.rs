@@ -2,7 +2,7 @@
 
 use millrace_api::config::{Cipher, StreamConfig};
 use millrace_api::durable::InheritedTag;
-use millrace_api::id::{ChannelId, StreamId};
+use millrace_api::id::{ChannelId, Epoch, StreamId};
 use millrace_api::position::SeqNum;
 
 use super::CreateStream;
@@ -79,4 +79,14 @@ pub struct ExpireStream {
 pub struct ForgetProducers {
     pub stream: StreamId,
     pub through: SeqNum,
+    /// `None` for the repair of a stopped node.
+    pub takeover: Option<Takeover>,
+}
+
+/// The takeover that has found a loss. Its command is refused once the epoch is over, because to a former owner the
+/// chunks that its successor has flushed look lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Takeover {
+    pub channel: ChannelId,
+    pub epoch: Epoch,
 }

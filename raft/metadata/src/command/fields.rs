@@ -1,9 +1,9 @@
 //! The version of the cluster that the fields of a command need, where it got some later than itself.
 
 use super::{
-    ChangeQueues, ChangeRoster, CommitFlush, CommitMerge, CreateWatch, FinishFork, ForgetRevocation,
-    MirrorAccount, QueueChange, ReconfigureStream, RecordUsage, RevokeToken, RevokeTokenTree, SetAccount,
-    SetUptime, UnpackChain,
+    ChangeQueues, ChangeRoster, CommitFlush, CommitMerge, CreateWatch, FinishFork, ForgetProducers,
+    ForgetRevocation, MirrorAccount, QueueChange, ReconfigureStream, RecordUsage, RevokeToken,
+    RevokeTokenTree, SetAccount, SetUptime, UnpackChain,
 };
 use crate::version::{Feature, Version};
 
@@ -93,6 +93,12 @@ impl ChangeQueues {
 impl FinishFork {
     pub fn fields_need(&self) -> Version {
         needed_if(Feature::Queues, self.body_from.is_some())
+    }
+}
+
+impl ForgetProducers {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::TakeoverLosses, self.takeover.is_some())
     }
 }
 

@@ -236,7 +236,7 @@ commands! {
     FinishFork in Base and FinishFork::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     RenewStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
     ExpireStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
-    ForgetProducers in Base => StreamProvisioned, Response::Stream(reply) => *reply;
+    ForgetProducers in Base and ForgetProducers::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     RenewStreams in Base => (), Response::Done => ();
     SetUptime in Base and SetUptime::fields_need => (), Response::Done => ();
     ExpireRecords in Base => (), Response::Done => ();

@@ -86,7 +86,7 @@ pub fn commands() -> BoxedStrategy<Command> {
         1 => (id(), position(), proptest::option::of(0u64..3)).prop_map(|(stream, tail, closed_at)| {
             EndImport { stream, durable: Some(imported(closed_at)), ..end(tail) }.into()
         }),
-        1 => id().prop_map(|stream| ForgetProducers { stream, through: 0 }.into()),
+        1 => id().prop_map(|stream| ForgetProducers { stream, through: 0, takeover: None }.into()),
         1 => id().prop_map(|stream| AbandonImport { stream, now_ms: 5 }.into()),
         1 => (any::<bool>(), 0u64..2).prop_map(|(importing, revision)| {
             SetBasinImport { name: basin(0), ..set_basin(importing, revision) }.into()

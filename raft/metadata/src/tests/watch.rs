@@ -7,6 +7,7 @@ use crate::apply::rewrite::restart_watches;
 use crate::command::*;
 use crate::query::OutboxPage;
 use crate::record::watch::WatchTotals;
+use crate::refused::Refused;
 use crate::state::table::WatchTotalsTable;
 use crate::state::txn::Txn;
 use crate::testing::durable;
@@ -132,12 +133,32 @@ fn a_loss_of_records_changes_the_epoch_and_drops_older_events_but_keeps_tags() {
         model.ok(ForgetProducers {
             stream: StreamId(stream),
             through: 0,
+            takeover: None,
         });
         assert_eq!(drain(&mut model), [expected]);
     }
     edit(&mut model, |txn| restart_watches(txn, || 7).unwrap());
     assert_eq!(drain(&mut model), ["epoch 9"]);
     assert_eq!(model.by_id(1).identity().tag, tag);
+}
+
+#[test]
+fn only_the_current_takeover_can_report_a_loss() {
+    let mut model = Model::with_active(&[1]);
+    let loss = |epoch| ForgetProducers {
+        stream: StreamId(1),
+        through: 0,
+        takeover: Some(Takeover {
+            channel: CHANNEL,
+            epoch,
+        }),
+    };
+    let (replaced, current) = (model.ok(assign(1, 1)), model.ok(assign(1, 1)));
+    assert!(matches!(
+        model.refused(loss(replaced)),
+        Refused::EpochMoved { .. }
+    ));
+    model.ok(loss(current));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::fs;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 
 use super::*;
+use crate::queues;
 use crate::support::Chat;
 
 /// A node that flushes nothing while a test runs.
@@ -343,15 +344,18 @@ async fn the_log_of_a_fresh_cell_is_salted() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_chunk_that_a_bucket_has_lost_is_reported_by_the_takeover() -> Result<()> {
+async fn a_takeover_reports_a_lost_chunk_and_queues_deliver_the_records_that_replace_it() -> Result<()> {
     let scratch = Scratch::new("log-bucket")?;
     let bucket = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
-    let mut node = Node::local(scratch.path(), "node").with(["--flush-interval=1h"]);
+    let mut node = queues::node(&scratch)?;
     node.store = bucket.url("");
     let server = node.start().await?;
-    server.api().create_basin().await?;
+    let mut tag = String::new();
     for body in ["kept", "lost", "dropped"] {
-        server.api().append("s", body).await?;
+        queues::append(&server, "s", body).await?;
+        let job = queues::claim(&server).await?;
+        queues::queue(&server)?.ack(&job.lease, job.next).await?;
+        tag = job.tag;
     }
     server.kill().await?;
     let store = millrace_wal::open_url(&node.store, &Default::default())?;
@@ -359,7 +363,10 @@ async fn a_chunk_that_a_bucket_has_lost_is_reported_by_the_takeover() -> Result<
     let lost = &chunks[chunks.len() - 2];
     store.delete(&millrace_wal::unproven(lost)).await?;
     let mut server = node.start().await?;
-    assert_eq!(server.api().bodies("s").await?, ["kept"]);
+    assert_eq!(queues::append(&server, "s", "new").await?, 1);
+    let job = queues::claim(&server).await?;
+    assert_eq!((&job.records[0].body[..], job.next), (&b"new"[..], 2));
+    assert_ne!(job.tag, tag);
     server.logged("the store has lost an acknowledged chunk").await?;
     assert!(server.stop().await?.contains(lost));
     Ok(())

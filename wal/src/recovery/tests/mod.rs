@@ -43,6 +43,7 @@ struct GroupState {
     proposals: usize,
     /// How many more requests for a verdict fail.
     verdict_errors: usize,
+    accepts_loss: bool,
 }
 
 impl Group {
@@ -56,6 +57,7 @@ impl Group {
             lose: Vec::new(),
             proposals: 0,
             verdict_errors: 0,
+            accepts_loss: false,
         };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -100,6 +102,10 @@ impl Group {
 
 #[async_trait]
 impl Judge for Group {
+    fn accepts_loss(&self) -> bool {
+        self.with(|state| state.accepts_loss)
+    }
+
     async fn seal_epoch(
         &self,
         _: ChannelId,

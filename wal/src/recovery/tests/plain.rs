@@ -202,6 +202,9 @@ async fn a_lost_chunk_is_reported_even_if_only_one_follows_it() {
             store.delete(&crate::unproven(&id(1, 5).key())).await.unwrap();
             store.create(&id(1, 50).key(), &seal.payload).await.unwrap();
         }
+        assert_eq!(recover_as(&cell, &group).await, Err(RecoveryError::ChunkLost));
+        group.assign(false);
+        group.with(|state| state.accepts_loss = true);
         assert_eq!(recovered(&cell, &group).await.seqs, [0, 1, 2, 3, 4]);
         assert_eq!(lost_chunks(&cell).await, written - 6);
     }

@@ -28,7 +28,11 @@ pub async fn forget_producers(meta: &Meta, affected: &[(StreamId, Remainder)]) -
                 || state.producers(stream)?.is_some()
             {
                 let through = remainder.next;
-                proposals.push(meta.propose(ForgetProducers { stream, through }));
+                proposals.push(meta.propose(ForgetProducers {
+                    stream,
+                    through,
+                    takeover: None,
+                }));
             }
         }
         try_join_all(proposals).await?;
