@@ -150,12 +150,17 @@ groups:
           runbook: docs/guides/queues.md#when-records-are-removed
 
       - alert: MillraceQueueWaiting
-        expr: max by (namespace, job) (millrace_queue_oldest_wait_seconds{job=~".*millrace.*"}) > 300
+        # A claim with the wrong encryption key gives its job back, which restarts the wait.
+        expr: >-
+          max by (namespace, job) (millrace_queue_oldest_wait_seconds{job=~".*millrace.*"}) > 300
+          or sum by (namespace, job) (
+            rate(millrace_requests_total{job=~".*millrace.*",operation="queue",code=~"bad_header|decryption_failed"}[2m])
+          ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Work in a queue of {{ $labels.job }} has waited for a worker for over five minutes
-          description: Its workers are down or too few. "millrace show BASIN/QUEUE" prints each queue's oldest wait.
+          description: Its workers are down, too few, or lack a stream's encryption key. "millrace show BASIN/QUEUE" prints each queue's oldest wait.
           runbook: docs/operate/troubleshooting.md#a-conversation-is-stuck
 
       - alert: MillraceQueueParkedStreams

@@ -211,6 +211,19 @@ tests:
           - {labels: '{alertname="MillraceQueueParkedStreams",severity="warning",job="millrace"}', value: 1}
       - {expr: *firing, eval_time: 23m}
 
+  - name: work waits if claims keep failing for a key, but not after one failure
+    interval: 1m
+    input_series:
+      - *up
+      - series: 'millrace_requests_total{job="millrace",instance="a",operation="queue",code="decryption_failed"}'
+        values: 0 1x9 1+60x10
+    promql_expr_test:
+      - {expr: *firing, eval_time: 7m}
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="MillraceQueueWaiting",severity="warning",job="millrace"}', value: 1}
+
   - name: saturation
     interval: 1m
     input_series:
