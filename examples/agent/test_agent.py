@@ -67,6 +67,15 @@ def test_an_approval_times_out(millrace, monkeypatch):
     asyncio.run(run())
 
 
+def test_half_an_emoji_is_refused(millrace):
+    async def run():
+        async with service(millrace) as (browser, _):
+            json = {"content-type": "application/json"}
+            assert (await browser.put("/chats/c/a", content=rb'{"text": "\ud83d"}', headers=json)).status_code == 422
+
+    asyncio.run(run())
+
+
 def test_deleting_an_account_leaves_other_users_alone(millrace):
     async def run():
         async with service(millrace) as (browser, streams):

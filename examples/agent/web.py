@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import names
 import uvicorn
 from fastapi import Body, Cookie, FastAPI, Path, Request
+from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse
 from fastapi.staticfiles import StaticFiles
 from millrace_client import Client, Gone
@@ -65,6 +66,11 @@ def create_app(streams: Client) -> FastAPI:
     @app.exception_handler(Gone)
     async def not_found(_: Request, __: Gone) -> JSONResponse:
         return JSONResponse({"detail": "This conversation does not exist."}, 404)
+
+    @app.exception_handler(RequestValidationError)
+    async def invalid(_: Request, error: RequestValidationError) -> JSONResponse:
+        # The default handler repeats the input, and fails if that has half an emoji.
+        return JSONResponse({"detail": error.errors()[0]["msg"]}, 422)
 
     app.mount("/lib", StaticFiles(directory="node_modules/millrace-client/lib", check_dir=False))
     app.mount("/", StaticFiles(directory="public", html=True))
