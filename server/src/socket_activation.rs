@@ -32,7 +32,7 @@ pub fn expect_restart() {
 }
 
 /// Who else has the port open.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Keeper {
     Store,
     SocketUnit,
@@ -73,11 +73,22 @@ fn passed_port(http_addr: SocketAddr, may_store: bool) -> anyhow::Result<Option<
     if !has_passed_sockets() {
         return Ok(None);
     }
-    let (mut stored, mut of_unit) = (None, None);
-    for (fd, name) in sd_notify::listen_fds_with_names()? {
+    let ports = sd_notify::listen_fds_with_names()?.map(|(fd, name)| {
         #[allow(unsafe_code, reason = "systemd passes file descriptors by number")]
         // SAFETY: `LISTEN_PID` shows that it is open and meant for this process, which takes it only here.
         let port = unsafe { TcpListener::from_raw_fd(fd) };
+        (port, name)
+    });
+    select_port(ports, http_addr, may_store)
+}
+
+fn select_port(
+    ports: impl IntoIterator<Item = (TcpListener, String)>,
+    http_addr: SocketAddr,
+    may_store: bool,
+) -> anyhow::Result<Option<(TcpListener, Keeper)>> {
+    let (mut stored, mut of_unit) = (None, None);
+    for (port, name) in ports {
         let addr = port.local_addr().context("it is not a TCP socket")?;
         if name == STORED_NAME {
             stored = Some((port, addr));
@@ -161,5 +172,31 @@ impl Listener for SharedPort {
         // The socket refuses for good, so no later process may get it.
         remove_from_store();
         self.0.refuse_new_connections()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_passed_port_is_used_only_if_it_has_the_configured_address() {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap();
+        let same = port.local_addr().unwrap();
+        let changed = SocketAddr::new([127, 0, 0, 2].into(), same.port());
+        for (names, http_addr, may_store, expected) in [
+            (&[STORED_NAME][..], same, true, Ok(Some(Keeper::Store))),
+            (&[STORED_NAME], changed, true, Ok(None)),
+            (&[STORED_NAME], same, false, Ok(None)),
+            (&["unit", STORED_NAME], same, true, Ok(Some(Keeper::SocketUnit))),
+            (&["unit"], changed, true, Err(())),
+        ] {
+            let ports = names
+                .iter()
+                .map(|name| (port.try_clone().unwrap(), (*name).to_owned()));
+            let selected = select_port(ports, http_addr, may_store);
+            let keeper = selected.map(|port| port.map(|(_, keeper)| keeper)).map_err(drop);
+            assert_eq!(keeper, expected, "{names:?} {http_addr} {may_store}");
+        }
     }
 }

@@ -100,7 +100,7 @@ impl Queue {
     /// ```
     ///
     /// # Errors
-    /// One that no retry can cure, such as a deleted queue, a revoked token or a missing or wrong encryption key. Others
+    /// One that no retry can cure, such as a deleted queue, a revoked token or a missing encryption key. Others
     /// are logged and retried for ever.
     pub async fn work<F, E>(&self, options: WorkOptions, handler: impl Fn(Job) -> F) -> Result<(), Error>
     where
@@ -305,5 +305,31 @@ impl<S: Future<Output = ()> + Clone> Worker for Slot<'_, S> {
 
     fn describe(error: Error) -> String {
         error.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+
+    #[tokio::test]
+    async fn after_a_handler_has_blocked_claims_and_extensions_ask_for_a_longer_lease() {
+        let client = Client::builder()
+            .endpoints(["http://127.0.0.1:1"])
+            .build()
+            .unwrap();
+        let short = Duration::from_millis(10);
+        let slot = Slot {
+            queue: &client.basin("the-basin").unwrap().queue("jobs").unwrap(),
+            options: WorkOptions::default(),
+            stop: pending::<()>(),
+            wanted_lease: &Mutex::new(short),
+            lease: Mutex::new(short),
+        };
+        lengthen_lease_if_blocked(async { std::thread::sleep(short) }, slot.wanted_lease).await;
+        let claimed = slot.begin_claim().lease.unwrap();
+        assert!(claimed >= 3 * short);
+        assert_eq!(slot.lease_duration(), claimed);
     }
 }

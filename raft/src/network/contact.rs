@@ -95,4 +95,14 @@ mod tests {
             assert_eq!(contact.has_quorum(), expected, "after node {node}");
         }
     }
+
+    #[test]
+    fn a_node_is_unreachable_from_a_failed_connection_until_its_next_answer() {
+        let contact = Contact::new(1, Duration::from_secs(3));
+        contact.failed_to_connect(2);
+        contact.answered(3);
+        assert!(!contact.is_reachable(2));
+        contact.answered(2);
+        assert!(contact.is_reachable(2));
+    }
 }

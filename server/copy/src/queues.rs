@@ -213,3 +213,38 @@ async fn transfer_positions(copier: &Copier, Pending { basin, name, .. }: &Pendi
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture;
+
+    #[tokio::test]
+    async fn a_queue_at_the_target_must_have_the_same_prefix_and_suffix() {
+        let endpoint = || {
+            fixture::endpoint(|_| {
+                let queue = json!({"prefix": "users/", "suffix": ".chat"});
+                let jobs = json!({"name": "jobs", "created_at": "2026-01-01T00:00:00Z", "queue": queue});
+                (
+                    200,
+                    json!({"basins": [], "streams": [jobs], "has_more": false, "imports_enabled": true}),
+                )
+            })
+        };
+        let copier = fixture::copier(&[&endpoint().await, &endpoint().await]).await;
+        for (prefix, suffix, is_same) in [
+            ("users/", ".chat", true),
+            ("users/", "", false),
+            ("", ".chat", false),
+        ] {
+            let queue = Pending {
+                basin: "the-basin".parse().unwrap(),
+                name: "jobs".parse().unwrap(),
+                spec: serde_json::from_value(json!({"prefix": prefix, "suffix": suffix})).unwrap(),
+            };
+            assert_eq!(exists(&copier, &queue).await.ok(), is_same.then_some(true));
+        }
+    }
+}

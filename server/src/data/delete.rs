@@ -241,3 +241,45 @@ async fn ask(endpoint: &Shared, path: &StreamPath) -> Result<bool> {
         _ => Err(Exit::Invalid.because("nothing was deleted")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches;
+    use millrace_server::testing::TestServer;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn deleting_a_prefix_needs_the_permission_for_every_name_below_it() {
+        let server = TestServer::start_with("auth = 'tokens'").unwrap();
+        let args = |token: &str| {
+            let command = DeleteArgs::augment_args(clap::Command::new("delete"));
+            let name = format!("{}/u/", server.basin());
+            let line = [
+                "delete",
+                &name,
+                "--prefix",
+                "--yes",
+                "--url",
+                server.url(),
+                "--token",
+                token,
+            ];
+            DeleteArgs::from_arg_matches(&command.get_matches_from(line)).unwrap()
+        };
+        let root = args(server.access_token()).connection.endpoint().await.unwrap();
+        for (id, streams, refusal) in [
+            ("exact", json!({"exact": "u/"}), Some(Exit::Denied)),
+            ("part", json!({"prefix": "u/x"}), Some(Exit::Denied)),
+            ("all", json!({"prefix": "u/"}), None),
+        ] {
+            let scope = json!({"basins": {"prefix": ""}, "streams": streams, "ops": ["list-streams", "delete-stream"]});
+            let issue = root
+                .account(Method::POST, "access-tokens")
+                .json(&json!({"id": id, "scope": scope}));
+            let issued = issue.call::<serde_json::Value>().await.unwrap();
+            let deleted = delete_prefix(&args(issued["access_token"].as_str().unwrap())).await;
+            assert_eq!(deleted.err().map(|it| it.exit), refusal, "{id}");
+        }
+    }
+}

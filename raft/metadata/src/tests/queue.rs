@@ -715,3 +715,34 @@ proptest! {
         random::run_checked(&mut Model::default(), [start, random::world(), vec![queue.into()], commands].concat());
     }
 }
+
+#[test]
+fn a_conditional_seek_expects_the_first_record_that_is_not_trimmed() {
+    let mut model = queued();
+    flush(&mut model, &[(1, 5)]);
+    model.deactivate(1, 3, 0);
+    for (expected, outcome) in [(0, PositionChanged), (3, Done)] {
+        let seek = QueueChange::Seek {
+            stream: StreamId(1),
+            next: Some(5),
+            expected: Some(expected),
+            alarm_ms: None,
+            force: false,
+        };
+        assert_eq!(change(&mut model, 1, seek), outcome);
+    }
+}
+
+#[test]
+fn only_progress_clears_the_attempts_and_the_error() {
+    let mut model = queued();
+    flush(&mut model, &[(1, 4)]);
+    assert_eq!(claim(&mut model, 1), Some((1, 0, 0)));
+    // The first lease has expired.
+    for (now_ms, next, attempts) in [(2000, 0, 1), (2001, 1, 0)] {
+        assert_eq!(claim(&mut model, now_ms), Some((1, 0, 1)));
+        assert_eq!(ack(&mut model, lease(1, now_ms), next), Done);
+        let row = model.view().queue_row(QUEUE, StreamId(1)).unwrap().unwrap();
+        assert_eq!((row.attempts, row.error.is_empty()), (attempts, attempts == 0));
+    }
+}

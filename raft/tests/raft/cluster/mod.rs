@@ -56,6 +56,7 @@ impl Wire {
         members
             .reachable
             .get(&peer.node.0)
+            .filter(|_| peer.address != "nowhere")
             .cloned()
             .ok_or(TransportError::Unreachable("cut".into()))
     }
@@ -304,6 +305,24 @@ async fn a_member_corrects_its_address_although_its_own_replica_has_the_right_on
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_leaves_it_to_another_to_accept_an_own_address_that_it_cannot_reach() {
+    let (dir, wire) = (tempfile::tempdir().unwrap(), Wire::default());
+    for member in three_voters(dir.path(), &wire, &wire).await.into_iter().rev() {
+        stop(&wire, member).await;
+    }
+    let mut patient = options(&wire, dir.path(), 2, Fresh::Join);
+    patient.timing.election_timeout_max = Duration::from_secs(3600);
+    patient.timing.election_timeout_min = Duration::from_secs(1800);
+    let second = start(&wire, patient).await;
+    let mut moved = options(&wire, dir.path(), 1, Fresh::GroupOfOne);
+    moved.address = "nowhere".into();
+    let first = start(&wire, moved).await;
+    let is_accepted = || first.members().iter().any(|it| it.address == "nowhere");
+    eventually("it decides", async || leads(&second) || is_accepted()).await;
+    assert!(!is_accepted());
 }
 
 /// The first entry of the deposed leader's term is at an index that an idle group never reaches.

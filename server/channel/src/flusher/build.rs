@@ -146,3 +146,47 @@ fn commands(frames: &[Frame], records: Range<SeqNum>) -> impl Iterator<Item = (S
         .filter(move |frame| records.contains(&frame.header.first_seq))
         .flat_map(|frame| commands_in(frame).expect("a durable frame holds a valid batch"))
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::{Epoch, FlushSeq, StreamletId};
+    use millrace_api::position::StreamPosition;
+    use millrace_api::segment::SegmentOrigin;
+
+    use super::*;
+    use crate::fixture::{CHANNEL, STREAM, batch};
+    use crate::flush::StreamSnapshot;
+
+    #[test]
+    fn every_run_has_the_key_check_and_only_the_last_has_the_other_state() {
+        let key_check = Producers::of_key_check(7);
+        let all = Producers {
+            stream_seq: Some(b"a".into()),
+            ..key_check.clone()
+        };
+        let cut = StreamSnapshot {
+            producers: Some(Box::new(all.clone())),
+            stream: STREAM,
+            streamlet: StreamletId(1),
+            first_seq: 0,
+            tail: StreamPosition::new(2, 1001),
+            fencing: Fencing::default(),
+            trim: 1,
+            forgotten: 2,
+        };
+        let frames = vec![batch(0, 1), batch(1, 1)];
+        let id = |part| SegmentObjectId {
+            channel: CHANNEL,
+            epoch: Epoch(1),
+            origin: SegmentOrigin::Flush,
+            seq: FlushSeq(1),
+            part,
+        };
+        let runs = objects(vec![StreamRecords { cut, frames }], 1, true, id).streams;
+        let states: Vec<_> = runs
+            .into_iter()
+            .map(|it| (*it.producers.unwrap(), it.trim, it.forgotten))
+            .collect();
+        assert_eq!(states, [(key_check, 0, 1), (all, 1, 2)]);
+    }
+}

@@ -472,34 +472,28 @@ pub(super) fn store_name(zone: u32) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use millrace_api::durable::Expiry;
     use millrace_metadata::command::{AbandonImport, ExpireStream, RenewStream};
     use millrace_server_base::clock::{CellClock, MedianClock};
     use millrace_server_base::env::Env;
     use millrace_server_base::shared_settings::SharedSettings;
+    use millrace_server_channel::claims::Claims;
     use millrace_server_channel::flusher::Flusher;
     use millrace_server_channel::wals::Wals;
     use millrace_server_stores::fixture::Fixture;
+    use millrace_wal::{Blocking, LocalStore, Wal, WalOptions, Zone};
 
     use super::*;
     use crate::erasure::Deadline;
     use crate::erasure::tests::compactor;
     use crate::runner::TaskRunner;
 
-    #[tokio::test]
-    async fn an_unfinished_fork_is_waited_for_unless_it_is_running_and_has_its_source() {
-        let fixture = Fixture::new().await;
-        fixture.index().await;
-        let (meta, clock) = (&fixture.cell.meta, CellClock::among_others(Env::system().ambient));
-        let set_time = |ms| {
-            clock.hear(MedianClock {
-                earlier_ms: ms,
-                later_ms: ms,
-            });
-        };
-        set_time(0);
-        let (stores, wals) = (compactor(&fixture, 1), Wals::without_metadata(None));
-        let (out, mut progress) = mpsc::channel(1);
+    fn erasure(fixture: &Fixture, clock: &CellClock) -> (EraseNow, mpsc::Receiver<Progress>) {
+        let meta = &fixture.cell.meta;
+        let (stores, wals) = (compactor(fixture, 1), Wals::without_metadata(None));
+        let (out, progress) = mpsc::channel(1);
         let erase = EraseNow {
             cell: fixture.cell.clone(),
             status: ErasureStatus {
@@ -519,6 +513,53 @@ mod tests {
             ttls: Ttls::new(meta.clone(), clock.clone()).0,
             out,
         };
+        (erase, progress)
+    }
+
+    #[tokio::test]
+    async fn an_unknown_object_or_a_file_that_cannot_be_erased_fails_the_sweep() {
+        let (mut fixture, root) = (Fixture::new().await, tempfile::tempdir().unwrap());
+        let store = LocalStore::open(root.path(), Blocking::Inline).unwrap();
+        let zone = Zone::new(Arc::new(store), fixture.channel().gens[0]);
+        fixture.cell.wals = Wals::only(Wal::new(vec![zone], 1, WalOptions::default()).unwrap());
+        let (erase, _) = erasure(&fixture, &CellClock::among_others(Env::system().ambient));
+        let sweep = || {
+            erase.sweep(SweepRun {
+                cell: fixture.cell.clone(),
+                claims: Claims::not_needed(),
+                dry_run: false,
+                grace: Duration::ZERO,
+            })
+        };
+        sweep().await.unwrap();
+        for (name, why) in [
+            (".tmp/torn", "failed to erase"),
+            ("wal/copy", "may hold deleted records"),
+        ] {
+            let path = root.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(&path, "record").unwrap();
+            let file = std::fs::File::open(path).unwrap();
+            let an_hour_ago = file.metadata().unwrap().modified().unwrap() - Duration::from_secs(3600);
+            file.set_modified(an_hour_ago).unwrap();
+            let error = sweep().await.unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_fork_is_waited_for_unless_it_is_running_and_has_its_source() {
+        let fixture = Fixture::new().await;
+        fixture.index().await;
+        let (meta, clock) = (&fixture.cell.meta, CellClock::among_others(Env::system().ambient));
+        let set_time = |ms| {
+            clock.hear(MedianClock {
+                earlier_ms: ms,
+                later_ms: ms,
+            });
+        };
+        set_time(0);
+        let (erase, mut progress) = erasure(&fixture, &clock);
         let mut keeps_waiting = async || {
             let two_looks = async {
                 progress.recv().await;

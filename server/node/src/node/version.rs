@@ -61,3 +61,22 @@ async fn raise(meta: &Meta) -> Result<(), MetaError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::NodeId;
+    use millrace_raft::group::MetaOptions;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_proposal_that_times_out_does_not_end_the_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let meta = Meta::open(MetaOptions::new(dir.path(), NodeId(1))).await.unwrap();
+        assert!(meta.version().unwrap() < VERSION_MIN);
+        // The clock now jumps to each timeout while the disk writes.
+        tokio::time::pause();
+        raise_to_minimum(&meta).await.unwrap();
+        assert_eq!(meta.version().unwrap(), VERSION_MIN);
+    }
+}

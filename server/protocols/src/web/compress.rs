@@ -222,4 +222,23 @@ mod tests {
         drop(unsent);
         assert_eq!(memory.responses.used(), 0);
     }
+
+    #[tokio::test]
+    async fn compressing_without_a_pause_uses_up_the_budget() {
+        let numbers = (0..200_000_u64).map(|n| (n * n % 99_991).to_string());
+        let text = Bytes::from(numbers.collect::<String>());
+        let router: Router = Router::new()
+            .route("/", get(move || future::ready(text.clone())))
+            .layer(CompressLayer(CompressionBudget::default()));
+        let is_compressed = async || {
+            let request = http::Request::get("/").header(header::ACCEPT_ENCODING, "gzip");
+            let response = router.clone().oneshot(request.body(Body::empty()).unwrap()).await;
+            response.unwrap().headers().contains_key(header::CONTENT_ENCODING)
+        };
+        assert!(is_compressed().await);
+        let began = std::time::Instant::now();
+        while is_compressed().await {
+            assert!(began.elapsed() < millrace_testkit::wait::PATIENCE);
+        }
+    }
 }

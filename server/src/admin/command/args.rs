@@ -136,7 +136,7 @@ pub enum ClusterCommand {
     },
     /// Move a node's channels and leadership to other nodes, and wait until that is done
     ///
-    /// Use before maintenance or a restart. The node keeps its vote and keeps serving requests by forwarding
+    /// Use before work that may slow its machine. The node keeps its vote and keeps serving requests by forwarding
     /// them to the channel owners. It stays drained until `resume` or until it restarts.
     Drain {
         /// Node ID

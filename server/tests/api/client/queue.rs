@@ -280,7 +280,7 @@ async fn an_outage_cancels_a_handler_when_its_lease_ends_but_a_result_is_retried
 #[tokio::test]
 async fn a_handler_waits_for_a_deadline_and_chooses_its_delay() {
     let node = TestNode::start(|_| {});
-    let (_, queue) = queue_of(&node, &["x-later", "x-seconds", "x-wait"]).await;
+    let (_, queue) = queue_of(&node, &["x-later", "x-never", "x-seconds", "x-wait"]).await;
     queue.set_max_attempts(2).await.unwrap();
     let (queue, deadline, stop) = (
         queue.with_worker_label("pod"),
@@ -291,11 +291,17 @@ async fn a_handler_waits_for_a_deadline_and_chooses_its_delay() {
         job.retry_after(Duration::from_secs(600));
         match &*job.stream {
             "x-later" => return Err("busy"),
+            "x-never" => {
+                job.retry_after(Duration::MAX);
+                return Err("busy");
+            }
             "x-seconds" => job.set_alarm(60),
             _ => {
                 deadline.set(deadline.get().or(job.now.map(|now| now + 1500)));
                 if job.reached(deadline.get().unwrap()) {
                     assert!(job.records.is_empty());
+                    // After a stop, the acknowledgement is sent without a claim.
+                    job.set_alarm(deadline.get().unwrap() + 900_000);
                     stop.cancel();
                 }
             }
@@ -303,13 +309,16 @@ async fn a_handler_waits_for_a_deadline_and_chooses_its_delay() {
         Ok(())
     });
     soon(working).await.unwrap();
-    let [later, seconds, waited] = &queue.list(None, "").await.unwrap().streams[..] else {
-        panic!("three streams")
+    let [later, never, seconds, waited] = &queue.list(None, "").await.unwrap().streams[..] else {
+        panic!("four streams")
     };
     assert_eq!(
         (later.until, later.worker.as_deref()),
         (later.since.map(|it| it + 600_000), Some("pod"))
     );
     assert_eq!(seconds.error.as_deref(), Some("the handler set an invalid alarm"));
-    assert_eq!((waited.state, waited.alarm_at), (StreamState::Idle, None));
+    assert_eq!(never.until, never.since.map(|it| it + 3_600_000));
+    assert_eq!(never.state, StreamState::Delayed);
+    let alarm_at = deadline.get().map(|it| it + 900_000);
+    assert_eq!((waited.state, waited.alarm_at), (StreamState::Idle, alarm_at));
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use futures::stream::BoxStream;
-use millrace_server_backup::archive::Archive;
+use millrace_server_backup::archive::{Archive, Listing};
 use millrace_server_base::env::Env;
 use millrace_server_base::ttl::Ttls;
 use millrace_server_maintenance::erasure::leftovers::Consent;
@@ -71,7 +71,7 @@ impl Erasure {
             removed_before_ms: erased.removed_before_ms,
             backups_before_ms: erased.rewritten_at_ms,
             objects: erased.objects,
-            unchecked: erased.unchecked,
+            unchecked: erased.unchecked.clone(),
             backup_target: self.backup_url.as_deref().map(redacted),
             ..pb::Erased::default()
         };
@@ -79,17 +79,19 @@ impl Erasure {
             return result;
         };
         match Archive::list_at(url, &self.env).await {
-            Ok(listing) => {
-                let finished = listing.backups.into_iter().map(|it| (it.id, it.began_ms));
-                let unreadable = listing.unreadable.into_iter().map(|(id, _)| (id, 0));
-                let all = finished.chain(listing.unfinished).chain(unreadable);
-                let earlier = all.filter(|(_, began_ms)| *began_ms <= erased.rewritten_at_ms);
-                result.backups = earlier.map(|(id, _)| id.to_string()).collect();
-            }
+            Ok(listing) => result.backups = backups_with_records(listing, &erased),
             Err(error) => result.backup_error = Some(error.to_string()),
         }
         result
     }
+}
+
+fn backups_with_records(listing: Listing, erased: &Erased) -> Vec<String> {
+    let finished = listing.backups.into_iter().map(|it| (it.id, it.began_ms));
+    let unreadable = listing.unreadable.into_iter().map(|(id, _)| (id, 0));
+    let all = finished.chain(listing.unfinished).chain(unreadable);
+    let earlier = all.filter(|(_, began_ms)| *began_ms <= erased.rewritten_at_ms);
+    earlier.map(|(id, _)| id.to_string()).collect()
 }
 
 fn set_aside(data_dir: &Path) -> io::Result<Vec<String>> {
@@ -114,5 +116,32 @@ impl From<Progress> for pb::EraseEvent {
         Self {
             event: Some(Event::Progress(pb::Progress { what, done, total })),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_server_backup::format::BackupId;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_that_began_before_the_rewrites_ended_is_listed() {
+        let id = |number| BackupId { number, nonce: 0 };
+        let listing = Listing {
+            backups: Vec::new(),
+            unreadable: Vec::new(),
+            unfinished: [5, 20, 21].map(|ms| (id(ms), ms)).into(),
+        };
+        let erased = Erased {
+            removed_before_ms: 10,
+            rewritten_at_ms: 20,
+            objects: 1,
+            unchecked: Vec::new(),
+        };
+        assert_eq!(
+            backups_with_records(listing, &erased),
+            [5, 20].map(|ms| id(ms).to_string())
+        );
     }
 }
