@@ -215,12 +215,13 @@ tests:
     interval: 1m
     input_series:
       - *up
-      - series: 'millrace_requests_total{job="millrace",instance="a",operation="queue",code="decryption_failed"}'
-        values: 0 1x9 1+60x10
+      - series: 'millrace_requests_total{job="millrace",instance="a",operation="queue",code="bad_header"}'
+        values: 0 1x19 2x4 3x4 4x4 5x4 6x4
     promql_expr_test:
       - {expr: *firing, eval_time: 7m}
+      - {expr: *firing, eval_time: 14m}
       - expr: *firing
-        eval_time: 19m
+        eval_time: 37m
         exp_samples:
           - {labels: '{alertname="MillraceQueueWaiting",severity="warning",job="millrace"}', value: 1}
 

@@ -150,12 +150,13 @@ groups:
           runbook: docs/guides/queues.md#when-records-are-removed
 
       - alert: MillraceQueueWaiting
-        # A claim with the wrong encryption key gives its job back, which restarts the wait.
+        # A claim without an encryption key restarts the wait. Its worker exits, and may be restarted only every few minutes.
         expr: >-
           max by (namespace, job) (millrace_queue_oldest_wait_seconds{job=~".*millrace.*"}) > 300
           or sum by (namespace, job) (
-            rate(millrace_requests_total{job=~".*millrace.*",operation="queue",code=~"bad_header|decryption_failed"}[2m])
-          ) > 0
+            increase(millrace_requests_total{job=~".*millrace.*",operation="queue",code="bad_header"}[8m]) > 0
+            and increase(millrace_requests_total{job=~".*millrace.*",operation="queue",code="bad_header"}[8m] offset 8m) > 0
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
