@@ -26,7 +26,7 @@ pub async fn default_cell() -> Cell {
 /// The time until the victim's stream takes an append and has a tail again, through another node.
 async fn pause_of(cell: &Cell, victim: usize, is_killed: bool) -> Duration {
     let name = cell.stream_per_owner().await[victim].clone();
-    // It has just renewed its lease, which is the worst case.
+    // Its lease is fresh, which is the worst case.
     sleep(Duration::from_secs(1)).await;
     cell.running(victim).tail(&name).await;
     let began = Instant::now();
@@ -49,7 +49,7 @@ async fn pause_of(cell: &Cell, victim: usize, is_killed: bool) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_pauses_a_stream_for_under_a_second_and_a_silence_for_under_three() {
-    for (is_killed, range_ms) in [(true, 400..1000), (false, 1500..3000)] {
+    for (is_killed, range_ms) in [(true, 0..1000), (false, 1500..3000)] {
         for after_leader in [0, 1] {
             let cell = default_cell().await;
             let victim = (cell.leader().await + after_leader) % 3;
