@@ -36,5 +36,7 @@ pub async fn announce(
             Err(error) => Err(error),
         }
     });
-    proposals.buffer_unordered(PARALLEL).try_collect().await
+    proposals.buffer_unordered(PARALLEL).try_collect::<()>().await?;
+    tracing::warn!(channel = %takeover.channel, "a chunk is lost; rewound the queues of the channel's streams");
+    Ok(())
 }

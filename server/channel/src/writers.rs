@@ -270,11 +270,17 @@ impl Writer {
     }
 }
 
+/// How the message of a gap ends, before the expected number.
+const OUT_OF_ORDER: &str = "is out of order: expected input";
+
+/// Whether the owner lacks earlier inputs of the writer. It lacks acknowledged ones if the store has lost their chunk.
+pub fn is_gap(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::Invalid(why) if why.contains(OUT_OF_ORDER))
+}
+
 /// The refusal of an input before which others are missing.
 fn gap(number: u64, next: u64) -> Refusal {
-    Refusal::Invalid(format!(
-        "session input {number} is out of order: expected input {next}"
-    ))
+    Refusal::Invalid(format!("session input {number} {OUT_OF_ORDER} {next}"))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod forwarding;
 mod frontends;
 mod health;
 mod imports;
+mod lost_chunk;
 mod moves;
 mod not_applied;
 mod overview;

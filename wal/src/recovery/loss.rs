@@ -36,7 +36,7 @@ pub(super) async fn report(wal: Wal, end: ChunkId, behind: Vec<u64>) {
             dropped_chunks_at_least = dropped,
             "the store has lost an acknowledged chunk; its records and those of the channel's later chunks are dropped, \
              and their sequence numbers are reused. Copy the later chunks before a sweep deletes them, and find out what \
-             deletes objects under wal/"
+             deletes objects under wal/. Unless this node has logged that it rewound the queues, use `millrace seek`"
         );
     }
 }

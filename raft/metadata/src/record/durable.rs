@@ -52,6 +52,12 @@ impl StreamRecord {
         }
     }
 
+    /// The own tag of [`durable_settings`](Self::durable_settings), without allocating.
+    pub fn own_tag(&self) -> u64 {
+        let tags = self.durable.as_ref().map(|it| &it.tags).or(self.tags.as_deref());
+        tags.map_or_else(|| Tags::of(self.id).own, |it| it.own)
+    }
+
     pub fn is_json(&self) -> bool {
         self.durable.as_ref().is_some_and(|it| it.content_type.is_json())
             || (self.is_importing() && self.import.as_ref().is_some_and(|it| it.json))

@@ -15,7 +15,7 @@ use millrace_server_base::limits::{Charge, Limited};
 use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use millrace_server_base::traces::Span;
 use millrace_server_channel::message::{Refusal, SessionGate, Source};
-use millrace_server_channel::writers::WriterInput;
+use millrace_server_channel::writers::{WriterInput, is_gap};
 use tokio::time::{Instant, sleep};
 
 use super::{DurableError, StreamState};
@@ -383,7 +383,7 @@ impl<'a> Delivery<'a> {
                 }
                 (it.end, it.is_closed, Some(it.reason))
             }
-            Err(Refusal::WriterUnknown) if !self.is_in_doubt => {
+            Err(refused) if (refused == Refusal::WriterUnknown || is_gap(&refused)) && !self.is_in_doubt => {
                 frontend.idle_writers.clear(stream);
                 asking.refused(Refusal::NotHere { applied: 0 }).await?;
                 return Ok(None);

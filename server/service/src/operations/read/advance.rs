@@ -16,7 +16,7 @@ use super::{Phase, ReadSession, Setbacks, Source, storage};
 use crate::operations::fan_out::Asked;
 use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use crate::operations::refusal_error;
-use crate::operations::resolve::Lookup;
+use crate::operations::resolve::{Lookup, Resolved};
 use crate::operations::stored::Unread;
 use crate::operations::types::{ReadEvent, RecordBatch};
 
@@ -104,7 +104,12 @@ impl ReadSession {
         if self.is_about_to_fetch() {
             return Ok(Some(self.keep_alive()));
         }
-        match self.step().await {
+        let step = self.step().await;
+        if self.may_have_lost_records() {
+            let why = "a takeover may have dropped records of this stream; resume the read to find out";
+            return Err(ServiceError::new(ErrorCode::Unavailable, why));
+        }
+        match step {
             Step::Reply(Ok(reply)) => return Ok(self.on_reply(reply)),
             Step::Reply(Err(_)) if matches!(self.source, Source::Asked(Asked::Lapsed)) => self.ask_again(),
             Step::Reply(Err(refusal)) => return self.on_refusal(refusal).await,
@@ -226,7 +231,10 @@ impl ReadSession {
         // The session has its key and holds the stream already.
         let lookup = Lookup::new(&self.ctx, basin, stream, self.intent).without_records();
         match self.frontend.resolve_settled(lookup).await {
-            Ok(resolved) if resolved.stream == self.resolved.stream => self.resolved = resolved,
+            Ok(resolved) if resolved.stream == self.resolved.stream => {
+                let record = self.resolved.record.clone();
+                self.resolved = Resolved { record, ..resolved };
+            }
             Ok(_) => return Err(refusal_error(Refusal::NotFound)),
             // Asked again through the former owner, who will refuse again.
             Err(error) if is_unowned(&error) => {}

@@ -59,6 +59,9 @@ impl ReadSession {
                 return Poll::Ready(false);
             }
             self.source = Source::Unknown;
+            if self.may_have_lost_records() {
+                return Poll::Ready(false);
+            }
             let frontend = &self.frontend;
             // Without memory for a shared reply, each session reads by itself, within its own share.
             let encode = |batch| {

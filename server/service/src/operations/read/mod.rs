@@ -221,6 +221,15 @@ impl ReadSession {
         self.record().durable_settings().into_owned().tags
     }
 
+    /// Whether the stream has got a new tag since the session began. Later records may then not continue the delivered ones.
+    fn may_have_lost_records(&self) -> bool {
+        let (opened, (basin, name)) = (self.record(), &self.names);
+        let Ok(Some(now)) = self.frontend.look_up(basin, name) else {
+            return false;
+        };
+        now.id == opened.id && now.own_tag() != opened.own_tag()
+    }
+
     /// The next record of a session that did not start at a timestamp, or was clamped.
     pub fn position(&self) -> SeqNum {
         self.wanted.seq_num

@@ -1,0 +1,107 @@
+//! A takeover finds an acknowledged chunk missing, while clients use the stream through a node that stays.
+
+use std::time::Duration;
+
+use millrace_api::name::StreamName;
+use millrace_server_base::env::BoxedIo;
+use millrace_server_node::config::Settings;
+use millrace_wal::ReadRange;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::cell::{Cell, PATIENCE, env, eventually};
+
+struct Scene {
+    cell: Cell,
+    name: StreamName,
+    owner: usize,
+}
+
+impl Scene {
+    async fn start() -> Self {
+        let cell = Cell::start_with(|settings| Settings {
+            flush_interval: Some(Duration::from_secs(3600)),
+            ..settings
+        })
+        .await;
+        cell.finalize().await;
+        let owner = (cell.leader().await + 1) % 3;
+        let name = cell.stream_per_owner().await[owner].clone();
+        Self { cell, name, owner }
+    }
+
+    /// A Durable Streams request. The server closes the connection after its response.
+    async fn send(&self, method: &str, query: &str, body: &str) -> BoxedIo {
+        let (addr, basin, name) = (self.cell.http((self.owner + 1) % 3), &self.cell.basin, &self.name);
+        let request = format!(
+            "{method} /b/{basin}/v1/stream/{name}{query} HTTP/1.0\r\nhost: {addr}\r\n\
+             content-type: application/octet-stream\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let mut connection = env().network.connect(&addr.to_string()).await.unwrap();
+        connection.write_all(request.as_bytes()).await.unwrap();
+        connection
+    }
+
+    async fn append(&self, body: &str) {
+        let response = rest_of(self.send("POST", "", body).await).await;
+        assert!(response.contains(" 204 "), "{response}");
+    }
+
+    /// Afterwards the stream has only its first record.
+    async fn lose_two_records(&self) {
+        let (cell, other) = (&self.cell, (self.owner + 1) % 3);
+        self.append("to be lost").await;
+        self.append("dropped").await;
+        let store = cell.store();
+        for key in store.list("wal/", None, 1000).await.unwrap() {
+            let bytes = store
+                .get(&key, ReadRange::Full)
+                .await
+                .unwrap()
+                .unwrap_or_default();
+            if String::from_utf8_lossy(&bytes).contains("to be lost") {
+                store.delete(&millrace_wal::unproven(&key)).await.unwrap();
+            }
+        }
+        cell.wire.refuse(self.owner);
+        let has_moved = async || cell.owner(other, &self.name).is_some_and(|it| it != self.owner);
+        eventually("another node owns the stream", has_moved).await;
+        assert_eq!(cell.bodies(other, &self.name).await, ["first"]);
+    }
+
+    async fn stop(self) {
+        self.cell.wire.heal();
+        self.cell.stop_all().await;
+    }
+}
+
+async fn rest_of(mut connection: BoxedIo) -> String {
+    let mut response = String::new();
+    let read = timeout(PATIENCE / 2, connection.read_to_string(&mut response)).await;
+    assert!(read.is_ok(), "the response does not end: {response}");
+    response
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_live_reader_is_disconnected_and_cannot_resume_behind_the_loss() {
+    let scene = Scene::start().await;
+    let events = scene.send("GET", "?offset=-1&live=sse", "").await;
+    scene.lose_two_records().await;
+    let events = rest_of(events).await;
+    let (_, offset) = events.rsplit_once(r#""streamNextOffset":""#).unwrap();
+    let query = format!("?offset={}", offset.split('"').next().unwrap());
+    let resumed = rest_of(scene.send("GET", &query, "").await).await;
+    assert!(resumed.contains(" 410 "), "{resumed}");
+    scene.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_continue_through_the_node_that_sent_the_lost_ones() {
+    let scene = Scene::start().await;
+    scene.lose_two_records().await;
+    scene.append("new").await;
+    let bodies = scene.cell.bodies((scene.owner + 1) % 3, &scene.name).await;
+    assert_eq!(bodies, ["first", "new"]);
+    scene.stop().await;
+}
