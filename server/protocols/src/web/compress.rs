@@ -236,7 +236,7 @@ mod tests {
             response.unwrap().headers().contains_key(header::CONTENT_ENCODING)
         };
         assert!(is_compressed().await);
-        let began = std::time::Instant::now();
+        let began = tokio::time::Instant::now();
         while is_compressed().await {
             assert!(began.elapsed() < millrace_testkit::wait::PATIENCE);
         }
