@@ -1,4 +1,4 @@
-# Runs .ci/run on each push and pull request, and before a release.
+# Runs .ci/run, and the slower suites beside it, on each push and pull request, and before a release.
 name: ci
 
 on:
@@ -16,6 +16,12 @@ concurrency:
 
 jobs:
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - bash .ci/run
+          - make verify ARGS="slow-tests browser"
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     env:
@@ -34,7 +40,7 @@ jobs:
           key: rocksdb-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'dev/scripts/rocksdb.sh') }}
       # The Durable Streams tests run in a network namespace.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: bash .ci/run
+      - run: ${{ matrix.command }}
 
   macos:
     runs-on: macos-15

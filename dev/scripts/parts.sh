@@ -72,7 +72,7 @@ part_test() { ## Unit tests, the API through every transport, and a few simulato
   dev/scripts/test.sh "$@"
 }
 
-part_slow-tests() { ## [ci] Clusters, real processes, short live faults, models, and tests that need an S3 server
+part_slow-tests() { ## Clusters, real processes, short live faults, models, and tests that need an S3 server
   local status=0 reasons
   dev/scripts/deps.sh s3 openssl
   install_fault_tools
@@ -115,7 +115,7 @@ part_durable-streams() { ## [ci] The Durable Streams conformance suite and real 
   dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
 }
 
-part_browser() { ## [ci] The console, read links and the agent example in Chromium; arguments go to Playwright
+part_browser() { ## The console, read links and the agent example in Chromium; arguments go to Playwright
   use_dev
   [ $# -gt 0 ] || set -- --grep-invert @slow
   dev/scripts/browser.sh "$MILLRACE_BIN" "$@"

@@ -1,4 +1,4 @@
-/** Prints the line that .ci/run counts. */
+/** Prints a summary in the format of `cargo test`. */
 export default class CountReporter {
   /** @type {import("@playwright/test/reporter").TestCase[]} */
   #tests = [];
