@@ -161,6 +161,7 @@ mod tests {
                 trim_point: 0,
                 closed_at: None,
                 unflushed: Default::default(),
+                tag: 1,
             };
             let frames = Arc::from([]);
             let read = Answer::Read(oneshot::channel().0, ReadReply::Frames { frames, view });

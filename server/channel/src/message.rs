@@ -250,6 +250,8 @@ pub struct ReadView {
     /// The sequence number of the `close` command.
     pub closed_at: Option<SeqNum>,
     pub unflushed: Unflushed,
+    /// The stream's own tag, which changes when records are lost. 0 from an owner that runs an earlier release.
+    pub tag: u64,
 }
 
 /// What the owner has made durable since the stream's last flush began. It only serves to estimate the stream's size.

@@ -791,6 +791,7 @@ mod tests {
         let (stream, streamlet) = (StreamId(1), StreamletId(7));
         let open = |deleting| ChannelStreamlet {
             has_first_append: false,
+            tag: 1,
             producers: None,
             stream,
             basin: BasinId(1),
@@ -859,6 +860,7 @@ mod tests {
         let (void, opened) = (StreamletId(8), StreamletId(9));
         let open = ChannelStreamlet {
             has_first_append: false,
+            tag: 1,
             producers: None,
             stream: STREAM,
             basin: BasinId(1),

@@ -94,6 +94,8 @@ pub struct Streamlet {
     importing: bool,
     /// Its creation includes an append, which no other may overtake.
     has_first_append: bool,
+    /// See [`ReadView::tag`].
+    tag: u64,
     /// `None` until an append names a producer, a `Stream-Seq` or the check value of a key.
     producers: Option<Box<ProducerState>>,
 }
@@ -117,6 +119,7 @@ pub struct StreamletStart {
     pub forgotten: SeqNum,
     pub importing: bool,
     pub has_first_append: bool,
+    pub tag: u64,
     pub producers: Option<Box<ProducerState>>,
 }
 
@@ -134,6 +137,7 @@ impl StreamletStart {
             forgotten: open.forgotten,
             importing: open.importing,
             has_first_append: open.has_first_append,
+            tag: open.tag,
             producers: open.producers.as_deref().map(ProducerState::flushed),
         }
     }
@@ -215,6 +219,7 @@ impl Streamlet {
             opened_at: start.id.0,
             importing: start.importing,
             has_first_append: start.has_first_append,
+            tag: start.tag,
             producers: start.producers,
         }
     }
@@ -243,6 +248,7 @@ impl Streamlet {
             trim: self.trims.seen_by(begun, now, grace),
             trim_point: self.trims.point(),
             unflushed: self.since_cut,
+            tag: self.tag,
             closed_at: if planted(Bug::ClosedBeforeTail) {
                 self.fencing.closed_at.min(Some(self.durable.seq_num))
             } else {
@@ -405,6 +411,7 @@ impl Streamlet {
             },
             importing: self.importing,
             has_first_append: self.has_first_append,
+            tag: self.tag,
             // Flushes have taken them along with the records.
             producers: None,
         }

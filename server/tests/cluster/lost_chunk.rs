@@ -1,15 +1,18 @@
 //! A takeover finds an acknowledged chunk missing, while clients use the stream through a node that stays.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use millrace_api::name::StreamName;
 use millrace_server_base::env::BoxedIo;
-use millrace_server_node::config::Settings;
+use millrace_server_node::config::{FinalizeAfter, Settings};
+use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
+use millrace_server_service::operations::{Form, ReadSession};
 use millrace_wal::ReadRange;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::cell::{Cell, PATIENCE, env, eventually};
+use crate::cell::{Cell, PATIENCE, env, eventually, from_start, internal};
 
 struct Scene {
     cell: Cell,
@@ -19,12 +22,18 @@ struct Scene {
 
 impl Scene {
     async fn start() -> Self {
+        let scene = Self::at_minimum_version().await;
+        scene.cell.finalize().await;
+        scene
+    }
+
+    async fn at_minimum_version() -> Self {
         let cell = Cell::start_with(|settings| Settings {
+            finalize_after: Some(FinalizeAfter(None)),
             flush_interval: Some(Duration::from_secs(3600)),
             ..settings
         })
         .await;
-        cell.finalize().await;
         let owner = (cell.leader().await + 1) % 3;
         let name = cell.stream_per_owner().await[owner].clone();
         Self { cell, name, owner }
@@ -103,5 +112,55 @@ async fn appends_continue_through_the_node_that_sent_the_lost_ones() {
     scene.append("new").await;
     let bodies = scene.cell.bodies((scene.owner + 1) % 3, &scene.name).await;
     assert_eq!(bodies, ["first", "new"]);
+    scene.stop().await;
+}
+
+/// Their clients read nothing during the takeover. One then shares the wait of a new reader, and one asks by itself.
+#[tokio::test(start_paused = true)]
+async fn stalled_readers_get_no_records_behind_the_loss() {
+    let scene = Scene::start().await;
+    let node = scene.cell.node((scene.owner + 1) % 3);
+    let follow = async || {
+        let session = node.read_session(internal(), &scene.cell.basin, &scene.name, from_start());
+        let mut session = session.await.unwrap();
+        while !session.is_at_tail() {
+            session.next().await.unwrap().unwrap();
+        }
+        session
+    };
+    let mut sessions = [follow().await, follow().await];
+    scene.lose_two_records().await;
+    let mut new_reader = follow().await;
+    let shared_batch = async |session: &mut ReadSession| {
+        let encode = |batch: RecordBatch| Some(batch.parts);
+        poll_fn(|cx| session.poll_at_tail(cx, Form::S2s, encode, |_| {})).await
+    };
+    let (new, stalled, ()) = tokio::join!(
+        shared_batch(&mut new_reader),
+        shared_batch(&mut sessions[0]),
+        scene.append("new")
+    );
+    assert_eq!((new, stalled), (true, false));
+    drop(new_reader);
+    for mut session in sessions {
+        let error = loop {
+            match session.next().await.unwrap() {
+                Ok(event) => assert!(matches!(event, ReadEvent::KeepAlive { .. }), "{event:?}"),
+                Err(error) => break error,
+            }
+        };
+        assert!(error.to_string().contains("dropped records"), "{error}");
+    }
+    scene.stop().await;
+}
+
+/// The previous release could not apply the announcement.
+#[tokio::test(start_paused = true)]
+async fn before_an_upgrade_is_finalized_the_takeover_changes_no_tag() {
+    let scene = Scene::at_minimum_version().await;
+    let tag = || scene.cell.record((scene.owner + 1) % 3, &scene.name).own_tag();
+    let before = tag();
+    scene.lose_two_records().await;
+    assert_eq!(tag(), before);
     scene.stop().await;
 }

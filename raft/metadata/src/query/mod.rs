@@ -429,6 +429,7 @@ fn channel_streamlet(
     ChannelStreamlet {
         producers: producers.map(Box::new),
         has_first_append: stream.has_first_append(),
+        tag: stream.own_tag(),
         importing: stream.is_importing(),
         stream: stream.id,
         basin: stream.basin,

@@ -446,6 +446,8 @@ pub struct ChannelStreamlet {
     pub importing: bool,
     /// See [`DurableSettings::has_first_append`].
     pub has_first_append: bool,
+    /// See [`StreamRecord::own_tag`].
+    pub tag: u64,
     /// As of the last flush that was completed for the stream. The channel's chunks have all later changes.
     pub producers: Option<Box<Producers>>,
 }

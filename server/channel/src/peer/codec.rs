@@ -281,6 +281,7 @@ fn from_view(view: ReadView) -> pb::View {
         trim_point: (view.trim_point != view.trim).then_some(view.trim_point),
         unflushed_records: view.unflushed.records,
         unflushed_bytes: view.unflushed.metered_bytes,
+        tag: view.tag,
     }
 }
 
@@ -295,6 +296,7 @@ fn view(view: Option<pb::View>) -> Result<ReadView, Malformed> {
             records: view.unflushed_records,
             metered_bytes: view.unflushed_bytes,
         },
+        tag: view.tag,
     })
 }
 

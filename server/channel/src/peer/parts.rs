@@ -218,6 +218,7 @@ mod tests {
             id: 300,
             reply: Some(Reply::Frames(pb::Frames {
                 view: Some(pb::View {
+                    tag: 5,
                     unflushed_records: 2,
                     unflushed_bytes: 20,
                     closed_at: None,

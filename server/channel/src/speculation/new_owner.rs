@@ -103,6 +103,7 @@ impl ChannelTask {
             forgotten: cut.forgotten,
             importing: record.is_importing(),
             has_first_append: record.has_first_append(),
+            tag: record.own_tag(),
             producers: cut.producers.as_deref().map(ProducerState::flushed),
         };
         let mark = CutMark {

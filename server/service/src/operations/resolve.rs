@@ -157,6 +157,7 @@ pub(super) struct Dormant {
     pub tail: StreamPosition,
     pub trim: SeqNum,
     pub closed_at: Option<SeqNum>,
+    pub tag: u64,
 }
 
 impl Dormant {
@@ -167,6 +168,7 @@ impl Dormant {
             trim_point: self.trim,
             closed_at: self.closed_at,
             unflushed: Default::default(),
+            tag: self.tag,
         }
     }
 
@@ -310,6 +312,7 @@ impl Frontend {
             tail: record.tail,
             trim: record.trim,
             closed_at: record.fencing.closed_at,
+            tag: record.own_tag(),
         });
         Ok(Resolved {
             stream: record.id,

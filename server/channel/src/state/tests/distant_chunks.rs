@@ -23,6 +23,7 @@ fn forgetful() -> Channel {
     });
     let start = StreamletStart {
         has_first_append: false,
+        tag: 1,
         producers: None,
         id: StreamletId(4),
         basin: BasinId(2),

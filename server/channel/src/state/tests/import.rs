@@ -22,6 +22,7 @@ fn opened(importing: bool) -> Channel {
     let tail = StreamPosition::new(START, 7);
     let start = StreamletStart {
         has_first_append: false,
+        tag: 1,
         producers: None,
         id: StreamletId(3),
         basin: BasinId(2),

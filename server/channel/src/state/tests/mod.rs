@@ -102,6 +102,7 @@ impl Channel {
     fn open_at(&mut self, config: ResolvedStreamConfig, tail: StreamPosition) {
         let start = StreamletStart {
             has_first_append: false,
+            tag: 1,
             producers: None,
             id: StreamletId(3),
             basin: BasinId(2),

@@ -203,6 +203,7 @@ impl Channel {
 fn start_at(id: StreamletId, tail: StreamPosition) -> StreamletStart {
     StreamletStart {
         has_first_append: false,
+        tag: 1,
         producers: None,
         id,
         basin: BasinId(2),

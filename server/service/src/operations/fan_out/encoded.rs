@@ -119,6 +119,7 @@ mod tests {
         tail: StreamPosition::new(13, 1012),
         trim: 0,
         trim_point: 0,
+        tag: 1,
         unflushed: millrace_server_channel::message::Unflushed {
             records: 0,
             metered_bytes: 0,

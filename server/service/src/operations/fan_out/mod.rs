@@ -223,6 +223,7 @@ mod tests {
             trim: 0,
             trim_point: 0,
             unflushed: Default::default(),
+            tag: 1,
         };
         Ok(ReadReply::AtTail { view })
     }

@@ -12,7 +12,7 @@ use millrace_server_channel::message::{ReadReply, Refusal};
 use millrace_wal::Frame;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Phase, ReadSession, Setbacks, Source, storage};
+use super::{Phase, ReadSession, Setbacks, Source, records_lost, storage};
 use crate::operations::fan_out::Asked;
 use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use crate::operations::refusal_error;
@@ -104,12 +104,10 @@ impl ReadSession {
         if self.is_about_to_fetch() {
             return Ok(Some(self.keep_alive()));
         }
-        let step = self.step().await;
-        if self.may_have_lost_records() {
-            let why = "a takeover may have dropped records of this stream; resume the read to find out";
-            return Err(ServiceError::new(ErrorCode::Unavailable, why));
-        }
-        match step {
+        match self.step().await {
+            Step::Reply(Ok(reply)) | Step::Confirmed(Ok(reply)) if self.is_after_loss(&reply.view()) => {
+                return Err(records_lost());
+            }
             Step::Reply(Ok(reply)) => return Ok(self.on_reply(reply)),
             Step::Reply(Err(_)) if matches!(self.source, Source::Asked(Asked::Lapsed)) => self.ask_again(),
             Step::Reply(Err(refusal)) => return self.on_refusal(refusal).await,

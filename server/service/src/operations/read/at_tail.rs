@@ -59,9 +59,6 @@ impl ReadSession {
                 return Poll::Ready(false);
             }
             self.source = Source::Unknown;
-            if self.may_have_lost_records() {
-                return Poll::Ready(false);
-            }
             let frontend = &self.frontend;
             // Without memory for a shared reply, each session reads by itself, within its own share.
             let encode = |batch| {
@@ -71,7 +68,7 @@ impl ReadSession {
             let written = answered
                 .as_ref()
                 .and_then(|answered| answered.written(form, encode));
-            let Some(written) = written else {
+            let Some(written) = written.filter(|it| !self.is_after_loss(&it.view)) else {
                 return Poll::Ready(false);
             };
             for batch in &written.batches {

@@ -221,13 +221,10 @@ impl ReadSession {
         self.record().durable_settings().into_owned().tags
     }
 
-    /// Whether the stream has got a new tag since the session began. Later records may then not continue the delivered ones.
-    fn may_have_lost_records(&self) -> bool {
-        let (opened, (basin, name)) = (self.record(), &self.names);
-        let Ok(Some(now)) = self.frontend.look_up(basin, name) else {
-            return false;
-        };
-        now.id == opened.id && now.own_tag() != opened.own_tag()
+    /// Whether the stream has lost records since the session found it. Those of `view` may then not continue the
+    /// delivered ones, or the offset that the client began at.
+    fn is_after_loss(&self, view: &ReadView) -> bool {
+        view.tag != self.record().own_tag() && view.tag != 0 && !self.tags().continues(view.tag, 0)
     }
 
     /// The next record of a session that did not start at a timestamp, or was clamped.
@@ -284,6 +281,9 @@ impl ReadSession {
             ReadStart::TailOffset(offset) => Seek::SeqNum(self.tail().await?.seq_num.saturating_sub(offset)),
         };
         let view = self.look(seek).await?;
+        if self.is_after_loss(&view) {
+            return Err(Failed::Service(records_lost()));
+        }
         let tail = view.tail;
         // A waiting reader would keep an unfinished creation active, and so keep its name taken.
         let record = &self.resolved.record;
@@ -440,6 +440,11 @@ impl ReadSession {
         self.seek = Seek::SeqNum(self.wanted.seq_num);
         Ok(Some(batch.up_to(self.view.map(|view| view.tail))))
     }
+}
+
+fn records_lost() -> ServiceError {
+    let why = "a takeover may have dropped records of this stream; resume the read to find out";
+    ServiceError::new(ErrorCode::Unavailable, why)
 }
 
 fn storage(error: &dyn std::fmt::Display) -> ServiceError {

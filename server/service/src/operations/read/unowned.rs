@@ -23,7 +23,6 @@ impl ReadSession {
         if self.extent.is_one_reply() || !matches!(self.seek, Seek::SeqNum(_)) || !is_there || !has_more {
             return false;
         }
-        self.read_without_owner = flushed.seq_num;
         // The session is owed what is left out, too, and what was trimmed since it began.
         let trim = self.view.map_or(record.trim, |view| view.trim);
         let view = ReadView {
@@ -32,7 +31,12 @@ impl ReadSession {
             trim_point: record.trim.max(trim),
             closed_at: record.fencing.closed_at,
             unflushed: Default::default(),
+            tag: record.own_tag(),
         };
+        if self.is_after_loss(&view) {
+            return false;
+        }
+        self.read_without_owner = flushed.seq_num;
         self.look_at(view);
         let wanted = (self.seek, self.remaining.limits());
         let stored = self.frontend.in_segments(
