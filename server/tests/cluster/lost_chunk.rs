@@ -3,16 +3,20 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
+use millrace_api::json::WatchSpec;
 use millrace_api::name::StreamName;
+use millrace_metadata::record::watch::Watch;
 use millrace_server_base::env::BoxedIo;
 use millrace_server_node::config::{FinalizeAfter, Settings};
 use millrace_server_service::operations::types::{ReadEvent, RecordBatch};
-use millrace_server_service::operations::{Form, ReadSession};
+use millrace_server_service::operations::{Form, ReadSession, Rendering};
+use millrace_server_service::queues::{ClaimOptions, Queue};
+use millrace_server_service::watches::Watches;
 use millrace_wal::ReadRange;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, env, eventually, from_start, internal};
+use crate::cell::{Cell, PATIENCE, env, eventually, from_start, internal, stream};
 
 struct Scene {
     cell: Cell,
@@ -59,10 +63,14 @@ impl Scene {
 
     /// Afterwards the stream has only its first record.
     async fn lose_two_records(&self) {
-        let (cell, other) = (&self.cell, (self.owner + 1) % 3);
+        self.delete_a_chunk_and_cut_off_the_owner().await;
+        self.wait_for_takeover().await;
+    }
+
+    async fn delete_a_chunk_and_cut_off_the_owner(&self) {
         self.append("to be lost").await;
         self.append("dropped").await;
-        let store = cell.store();
+        let store = self.cell.store();
         for key in store.list("wal/", None, 1000).await.unwrap() {
             let bytes = store
                 .get(&key, ReadRange::Full)
@@ -73,7 +81,11 @@ impl Scene {
                 store.delete(&millrace_wal::unproven(&key)).await.unwrap();
             }
         }
-        cell.wire.refuse(self.owner);
+        self.cell.wire.refuse(self.owner);
+    }
+
+    async fn wait_for_takeover(&self) {
+        let (cell, other) = (&self.cell, (self.owner + 1) % 3);
         let has_moved = async || cell.owner(other, &self.name).is_some_and(|it| it != self.owner);
         eventually("another node owns the stream", has_moved).await;
         assert_eq!(cell.bodies(other, &self.name).await, ["first"]);
@@ -151,6 +163,52 @@ async fn stalled_readers_get_no_records_behind_the_loss() {
         };
         assert!(error.to_string().contains("dropped records"), "{error}");
     }
+    scene.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_spans_the_takeover_gives_no_new_record_the_tag_of_a_lost_one() {
+    let scene = Scene::start().await;
+    let (node, basin, name) = (
+        scene.cell.node((scene.owner + 1) % 3),
+        &scene.cell.basin,
+        stream("q"),
+    );
+    let spec = Watch {
+        creator: Some(Default::default()),
+        max_attempts: Some(1),
+        spec: WatchSpec::new(scene.name.to_string()),
+        ..Watch::default()
+    };
+    let created = Watches::of(node).create(internal(), basin, name.clone(), Default::default(), spec);
+    created.await.unwrap();
+    let queue = Queue::find(node, internal(), basin, &name)
+        .await
+        .unwrap()
+        .unwrap();
+    let options = ClaimOptions {
+        wait: None,
+        lease_secs: Some(3600),
+        count: None,
+        max_bytes: None,
+        rendering: Rendering::Json,
+        requires_text: false,
+        ack: None,
+        worker: None,
+    };
+    // The queue hears of this record before the owner is cut off.
+    scene.append("to be lost").await;
+    sleep(Duration::from_secs(2)).await;
+    scene.delete_a_chunk_and_cut_off_the_owner().await;
+    let mut claim = Box::pin(queue.claim(&options));
+    // It gets its lease, and then stalls while it looks for the owner.
+    if let Ok(early) = timeout(Duration::from_millis(200), &mut claim).await {
+        panic!("{:?}", early.map(|job| job.map(|it| it.claimed)));
+    }
+    scene.wait_for_takeover().await;
+    scene.append("new").await;
+    let error = claim.await.err().expect("a job has the old tag");
+    assert!(error.to_string().contains("lost records"), "{error}");
     scene.stop().await;
 }
 

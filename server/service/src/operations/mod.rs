@@ -80,6 +80,7 @@ pub(crate) use self::basins::{page_limit, request_key};
 pub(crate) use self::convert::provisioned_stream;
 pub use self::fan_out::encoded::{Form, SharedBatch};
 pub use self::import::ImportOf;
+pub(crate) use self::read::is_after_loss;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
 pub(crate) use self::resolve::{Intent, Lookup};
 pub use self::session::{AppendSession, PendingAck, SessionInput, Writer};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
+use millrace_api::error::ErrorCode;
 use millrace_api::json::Claimed;
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
@@ -21,7 +22,7 @@ use millrace_server_channel::message::ReadView;
 use super::{Job, Queue};
 use crate::metadata::read_error;
 use crate::operations::types::RecordBatch;
-use crate::operations::{Lookup, ReadMemory, Rendering};
+use crate::operations::{Lookup, ReadMemory, Rendering, is_after_loss};
 use crate::queue_inbox::Grant;
 
 /// A leased stream. It is read by its ID, because its name may be reused.
@@ -46,6 +47,11 @@ impl Reader<'_> {
             let tag_end = self.stream.job_tag(first).through;
             let records = first..tag_end.min(first.saturating_add(count));
             let (batch, view) = self.read(records, false, &mut memory).await?;
+            // These records would get the tag of the lost ones. The loss has ended the lease.
+            if is_after_loss(&view, self.stream) && !planted(Bug::QueueReadByName) {
+                let why = "the stream has lost records during this claim; retry";
+                return Err(ServiceError::new(ErrorCode::Unavailable, why));
+            }
             first = match batch.count {
                 0 => first.max(view.trim),
                 count => batch.end_seq() - count as u64,

@@ -12,7 +12,7 @@ use millrace_server_channel::message::{ReadReply, Refusal};
 use millrace_wal::Frame;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Phase, ReadSession, Setbacks, Source, records_lost, storage};
+use super::{Phase, ReadSession, Setbacks, Source, is_after_loss, records_lost, storage};
 use crate::operations::fan_out::Asked;
 use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use crate::operations::refusal_error;
@@ -105,7 +105,9 @@ impl ReadSession {
             return Ok(Some(self.keep_alive()));
         }
         match self.step().await {
-            Step::Reply(Ok(reply)) | Step::Confirmed(Ok(reply)) if self.is_after_loss(&reply.view()) => {
+            Step::Reply(Ok(reply)) | Step::Confirmed(Ok(reply))
+                if is_after_loss(&reply.view(), self.record()) =>
+            {
                 return Err(records_lost());
             }
             Step::Reply(Ok(reply)) => return Ok(self.on_reply(reply)),

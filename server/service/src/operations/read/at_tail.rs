@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use millrace_api::read::Seek;
 
-use super::{Extent, FirstRecord, Phase, ReadSession, Source};
+use super::{Extent, FirstRecord, Phase, ReadSession, Source, is_after_loss};
 use crate::operations::fan_out::Asked;
 use crate::operations::fan_out::encoded::{Form, SharedBatch};
 use crate::operations::types::RecordBatch;
@@ -68,7 +68,7 @@ impl ReadSession {
             let written = answered
                 .as_ref()
                 .and_then(|answered| answered.written(form, encode));
-            let Some(written) = written.filter(|it| !self.is_after_loss(&it.view)) else {
+            let Some(written) = written.filter(|it| !is_after_loss(&it.view, self.record())) else {
                 return Poll::Ready(false);
             };
             for batch in &written.batches {

@@ -221,12 +221,6 @@ impl ReadSession {
         self.record().durable_settings().into_owned().tags
     }
 
-    /// Whether the stream has lost records since the session found it. Those of `view` may then not continue the
-    /// delivered ones, or the offset that the client began at.
-    fn is_after_loss(&self, view: &ReadView) -> bool {
-        view.tag != self.record().own_tag() && view.tag != 0 && !self.tags().continues(view.tag, 0)
-    }
-
     /// The next record of a session that did not start at a timestamp, or was clamped.
     pub fn position(&self) -> SeqNum {
         self.wanted.seq_num
@@ -281,7 +275,7 @@ impl ReadSession {
             ReadStart::TailOffset(offset) => Seek::SeqNum(self.tail().await?.seq_num.saturating_sub(offset)),
         };
         let view = self.look(seek).await?;
-        if self.is_after_loss(&view) {
+        if is_after_loss(&view, self.record()) {
             return Err(Failed::Service(records_lost()));
         }
         let tail = view.tail;
@@ -440,6 +434,12 @@ impl ReadSession {
         self.seek = Seek::SeqNum(self.wanted.seq_num);
         Ok(Some(batch.up_to(self.view.map(|view| view.tail))))
     }
+}
+
+/// Whether the stream has lost records since `known` was read from the metadata. Those of `view` may then not continue
+/// what a client has already got.
+pub(crate) fn is_after_loss(view: &ReadView, known: &StreamRecord) -> bool {
+    view.tag != known.own_tag() && view.tag != 0 && !known.durable_settings().tags.continues(view.tag, 0)
 }
 
 fn records_lost() -> ServiceError {

@@ -6,7 +6,7 @@
 use millrace_api::read::Seek;
 use millrace_server_channel::message::ReadView;
 
-use super::{ReadSession, Source};
+use super::{ReadSession, Source, is_after_loss};
 
 impl ReadSession {
     /// Reads on in the segments that this node's metadata name, if they have more for the session than the last time.
@@ -33,7 +33,7 @@ impl ReadSession {
             unflushed: Default::default(),
             tag: record.own_tag(),
         };
-        if self.is_after_loss(&view) {
+        if is_after_loss(&view, self.record()) {
             return false;
         }
         self.read_without_owner = flushed.seq_num;
