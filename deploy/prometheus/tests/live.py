@@ -126,13 +126,16 @@ class Deployment:
         self.request(http, "/v1/basins", {"basin": "limited-basin"})
         self.request(http, "/v1/streams", {"stream": secrets.token_hex(4)})
         self.request(http, "/v1/basins", token="wrong")
+        # Like a claim without a key, this counts as `bad_header`.
+        self.request(http, "/v1/streams/queue/claim", {"count": 1}, form="unknown")
 
-    def request(self, http: str, path: str, body: Any = None, token: str | None = None) -> int | None:
+    def request(self, http: str, path: str, body: Any = None, token: str = "", form: str = "raw") -> int | None:
         """The status of the response; None if there is none."""
         headers = {
             "authorization": f"Bearer {token or self.token}",
             "content-type": "application/json",
             "s2-basin": "limited-basin",
+            "s2-format": form,
         }
         request = urllib.request.Request(f"https://{http}{path}", body and json.dumps(body).encode(), headers)
         try:
