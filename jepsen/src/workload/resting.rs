@@ -45,7 +45,7 @@ pub async fn run(setting: Setting) -> Result<Vec<Track>, Error> {
             match actor.rng.random_range(0..8) {
                 0 => drop(actor.read().await),
                 1 => drop(actor.check_tail().await),
-                _ => session(track, &mut actor, &mut last).await?,
+                _ => session(&setting, track, &mut actor, &mut last).await?,
             }
             pause(&setting, &mut actor).await;
         }
@@ -72,7 +72,7 @@ async fn pause(setting: &Setting, actor: &mut Actor) {
 }
 
 /// A few batches, one after the other. `last` is the timestamp of the stream's last record.
-async fn session(track: &Track, actor: &mut Actor, last: &mut u64) -> Result<(), Error> {
+async fn session(setting: &Setting, track: &Track, actor: &mut Actor, last: &mut u64) -> Result<(), Error> {
     let session = actor.node().append_session(AppendSessionOptions::default())?;
     for _ in 0..actor.rng.random_range(1..=BATCHES_MAX) {
         let bodies = actor.bodies();
@@ -93,6 +93,7 @@ async fn session(track: &Track, actor: &mut Actor, last: &mut u64) -> Result<(),
         client.finish(open, appended(&answer));
         match answer {
             Ok(ack) => {
+                setting.pulse.beat();
                 must_not_fall(ack.start.timestamp, *last, &track.findings);
                 *last = ack.end.timestamp;
             }
