@@ -16,7 +16,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use millrace_api::access::Scope;
 use millrace_server_base::env::Env;
-use millrace_server_service::clusters::PEER_PATH;
+use millrace_server_service::clusters::{ANSWER, PEER_PATH};
 use millrace_testkit::http_client;
 use millrace_testkit::wait::{PATIENCE, eventually};
 use reqwest::Method;
@@ -48,6 +48,8 @@ struct Faults {
     breaks_jobs: AtomicBool,
     /// Loses the next response to a claim.
     loses_claim: AtomicBool,
+    /// Answers the claims after that one as an overloaded cluster does.
+    refuses_later_claims: AtomicBool,
     /// Set while a job is on its way, which takes a moment.
     has_job: AtomicBool,
     /// Set when an answer about the stream `unanswered` has come, which it never passes on.
@@ -84,6 +86,10 @@ async fn pass(
         return StatusCode::BAD_GATEWAY.into_response();
     }
     let is_claim = parts.uri.path().to_lowercase().ends_with("/claim");
+    if is_claim && faults.refuses_later_claims.load(Relaxed) && !faults.loses_claim.load(Relaxed) {
+        let overloaded = [("millrace-overloaded", "true")];
+        return (StatusCode::SERVICE_UNAVAILABLE, [ANSWER], overloaded, ()).into_response();
+    }
     let url = format!("http://{home}{}", parts.uri.path_and_query().unwrap());
     let response = client
         .request(parts.method, url)
@@ -262,6 +268,18 @@ async fn a_job_that_the_forwarder_cannot_pass_on_goes_back_without_an_attempt() 
     );
     linked.faults.breaks_jobs.store(false, Relaxed);
     assert!(api.ok(Call::Claim).await["lease"].is_string());
+}
+
+#[tokio::test]
+async fn a_resent_claim_never_denies_the_lease_of_its_first_attempt() {
+    let linked = linked().await;
+    linked.faults.refuses_later_claims.store(true, Relaxed);
+    for transport in [Transport::Json, Transport::Grpc] {
+        let api = queue_with_job(&linked).await.over(transport);
+        api.refuses(Call::Claim, "hot_server").await;
+        linked.faults.loses_claim.store(true, Relaxed);
+        api.refuses(Call::Claim, "unavailable").await;
+    }
 }
 
 #[tokio::test]

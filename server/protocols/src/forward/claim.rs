@@ -121,8 +121,7 @@ async fn receive(share: Account, job: Response) -> Option<Response> {
 /// The result for a job that could not be passed on. `answer` is the owner's response to the return of its lease.
 fn undelivered(answer: Option<Response>) -> Result<Response, ServiceError> {
     let why = "the job did not arrive whole, or this client's share of the memory for responses is full";
-    let Some(mut no_job) = answer.filter(|it| it.status().is_success() && !has_grpc_error(it.headers()))
-    else {
+    let Some(mut no_job) = answer.filter(is_success) else {
         let message = format!("{why}; its stream may have to wait until the lease expires");
         return Err(ServiceError::new(ErrorCode::Unavailable, message));
     };
@@ -130,6 +129,16 @@ fn undelivered(answer: Option<Response>) -> Result<Response, ServiceError> {
         Some(_) => Ok(no_job),
         None => Err(super::not_applied(why.into())),
     }
+}
+
+pub(super) fn is_success(response: &Response) -> bool {
+    response.status().is_success() && !has_grpc_error(response.headers())
+}
+
+pub(super) fn in_doubt() -> ServiceError {
+    let why =
+        "the claim's response from another location was lost; it may have taken a lease, which will expire";
+    ServiceError::new(ErrorCode::Unavailable, why)
 }
 
 fn has_grpc_error(headers: &HeaderMap) -> bool {

@@ -183,22 +183,31 @@ pub(crate) async fn read(
         }
     };
     let began = Instant::now();
+    let kind = route.class.kind;
     let first = match select(pin!(stopping), pin!(attempt(Terms::default()))).await {
-        Either::Left(((), attempt)) if !route.class.kind.is_repeatable() => Some(attempt.await?),
-        Either::Right((sent, _)) if !route.class.kind.is_repeatable() => Some(sent?),
-        Either::Right((sent, _)) => Some(sent?).filter(|it| !it.as_ref().is_err_and(is_lost)),
+        Either::Left(((), attempt)) if !kind.is_repeatable() => Some(attempt.await?),
+        Either::Right((sent, _)) => Some(sent?),
         Either::Left(_) => None,
     };
-    let mut response = match first {
+    // If so, no failure of the second attempt may say that nothing was applied.
+    let may_have_leased = kind.holds_lease()
+        && first
+            .as_ref()
+            .is_none_or(|it| it.as_ref().is_err_and(ServiceError::may_have_happened));
+    let mut response = match first.filter(|it| !(kind.is_repeatable() && it.as_ref().is_err_and(is_lost))) {
         Some(response) => response?,
         None => {
             let must_not_wait =
                 began.elapsed() >= LONG_WAIT || access.stopping(Work::Session).now_or_never().is_some();
-            Box::pin(attempt(Terms {
+            let terms = Terms {
                 must_not_wait,
                 returned_lease: None,
-            }))
-            .await??
+            };
+            let second = Box::pin(attempt(terms)).await.flatten();
+            if may_have_leased && !second.as_ref().is_ok_and(claim::is_success) {
+                return Err(claim::in_doubt());
+            }
+            second?
         }
     };
     let Some(lease) = claim::take_lease(&mut response) else {
@@ -216,7 +225,10 @@ pub(crate) async fn read(
             .flatten()
             .ok()
     });
-    claim::pass_on(share, response, give_back).await
+    match claim::pass_on(share, response, give_back).await {
+        Err(_) if may_have_leased => Err(claim::in_doubt()),
+        passed_on => passed_on,
+    }
 }
 
 /// Returns the other cluster's response, whatever its status.
