@@ -89,8 +89,8 @@ impl<'a> Source<'a> {
         }
         if !tags.continues(tag, end) {
             return Err(Error::Permanent(format!(
-                "the stream was restored while the command ran, and has lost records before {end}; read it again \
-                 from an earlier position"
+                "the stream has lost records before {end} while the command ran, through a restore or a damaged \
+                 store; read it again from an earlier position"
             )));
         }
         self.tag.set(Some(tags.own));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millrace_api::json::WatchSpec;
 use millrace_api::name::StreamName;
+use millrace_metadata::command::ForgetProducers;
 use millrace_metadata::record::watch::Watch;
 use millrace_server_base::env::BoxedIo;
 use millrace_server_node::config::{FinalizeAfter, Settings};
@@ -22,6 +23,8 @@ struct Scene {
     cell: Cell,
     name: StreamName,
     owner: usize,
+    /// A stream that the leader owns.
+    on_leader: StreamName,
 }
 
 impl Scene {
@@ -39,8 +42,13 @@ impl Scene {
         })
         .await;
         let owner = (cell.leader().await + 1) % 3;
-        let name = cell.stream_per_owner().await[owner].clone();
-        Self { cell, name, owner }
+        let streams = cell.stream_per_owner().await;
+        Self {
+            name: streams[owner].clone(),
+            on_leader: streams[(owner + 2) % 3].clone(),
+            cell,
+            owner,
+        }
     }
 
     /// A Durable Streams request. The server closes the connection after its response.
@@ -209,6 +217,37 @@ async fn a_claim_that_spans_the_takeover_gives_no_new_record_the_tag_of_a_lost_o
     scene.append("new").await;
     let error = claim.await.err().expect("a job has the old tag");
     assert!(error.to_string().contains("lost records"), "{error}");
+    scene.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_old_metadata_gives_no_new_record_the_offset_of_a_lost_one() {
+    let scene = Scene::start().await;
+    let (cell, name) = (&scene.cell, &scene.name);
+    let (behind, leader) = ((scene.owner + 1) % 3, (scene.owner + 2) % 3);
+    cell.meta(behind).linearize().await.unwrap();
+    cell.leave_behind(behind);
+    // Like a takeover by the same node: the stream returns to its channel with a new tag.
+    let record = cell.record(leader, name);
+    let loss = ForgetProducers {
+        stream: record.id,
+        through: 1,
+        takeover: None,
+    };
+    cell.meta(leader).propose(loss).await.unwrap();
+    let channel = record.open.unwrap().channel;
+    let other = cell.record(leader, &scene.on_leader).open.unwrap().channel;
+    for (from, to) in [(channel, other), (other, channel)] {
+        let channels = &cell.running(leader).channels;
+        channels.move_stream(record.id, from, to).await.unwrap();
+    }
+    cell.append(leader, name, "new").await.unwrap();
+    let head = scene.send("HEAD", "", "").await;
+    sleep(Duration::from_millis(200)).await;
+    cell.wire.heal();
+    let head = rest_of(head).await;
+    let offset = cell.record(leader, name).durable_settings().tags.offset(2);
+    assert!(head.contains(&offset.to_string()), "{offset} is not in {head}");
     scene.stop().await;
 }
 

@@ -12,7 +12,7 @@ use millrace_server_channel::handle::{ChannelHandle, ReadBounds};
 use millrace_server_channel::message::{ReadView, Refusal};
 
 use super::resolve::Resolved;
-use super::{Frontend, Lookup, read_error};
+use super::{Frontend, Lookup, is_after_loss, read_error};
 
 impl Frontend {
     pub(crate) async fn stream_summary(&self, lookup: Lookup<'_>) -> Result<StreamSummary, ServiceError> {
@@ -89,6 +89,8 @@ impl Frontend {
                 return Ok((resolved, dormant.view()));
             }
             match ask_view(&resolved.channel, resolved.stream).await {
+                // The old tags would give new records the offsets of lost ones.
+                Ok(view) if is_after_loss(&view, &resolved.record) && asking.confirm().await? => {}
                 Ok(view) => return Ok((resolved, view)),
                 Err(refused) => asking.refused(refused).await?,
             }

@@ -61,7 +61,8 @@ async fn check_not_replaced(stream: &Stream, tail: StreamPosition) -> Result<()>
         .any(|it| it.seq_num == last && it.timestamp != tail.timestamp)
     {
         return Err(Exit::Other.because(format!(
-            "the stream was restored while the command ran, and has lost records before {}; read it again",
+            "the stream has lost records before {} while the command ran, through a restore or a damaged store; \
+             read it again",
             tail.seq_num
         )));
     }
