@@ -250,7 +250,7 @@ pub struct ReadView {
     /// The sequence number of the `close` command.
     pub closed_at: Option<SeqNum>,
     pub unflushed: Unflushed,
-    /// The stream's own tag, which changes when records are lost. 0 from an owner that runs an earlier release.
+    /// The stream's own tag, which changes when records are lost. 0 from another node below cluster version 7.
     pub tag: u64,
 }
 

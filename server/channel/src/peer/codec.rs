@@ -191,7 +191,11 @@ pub fn ack(ack: pb::Ack) -> Result<AppendAck, Malformed> {
     })
 }
 
-pub fn read_reply(answer: Result<ReadReply, Refusal>, applied: u64) -> Reply {
+pub fn read_reply(answer: Result<ReadReply, Refusal>, applied: u64, omits_tag: bool) -> Reply {
+    let from_view = |view: ReadView| {
+        let tag = if omits_tag { 0 } else { view.tag };
+        from_view(ReadView { tag, ..view })
+    };
     match answer {
         Ok(ReadReply::Frames { frames, view }) => Reply::Frames(pb::Frames {
             view: Some(from_view(view)),

@@ -18,6 +18,7 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
+use millrace_metadata::version::Feature;
 use millrace_raft::group::Meta;
 use millrace_server_base::rpc::framing::put_message;
 use millrace_server_base::rpc::incoming::Incoming;
@@ -247,7 +248,12 @@ impl Link {
                     channel.read(stream, seek, at_once).await.await
                 }
             };
-            codec::read_reply(answer.unwrap_or(Err(Refusal::Stopped)), meta.applied_index())
+            let omits_tag = meta.version().is_ok_and(|it| !it.has(Feature::TakeoverLosses));
+            codec::read_reply(
+                answer.unwrap_or(Err(Refusal::Stopped)),
+                meta.applied_index(),
+                omits_tag,
+            )
         }))
     }
 

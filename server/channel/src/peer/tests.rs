@@ -159,7 +159,7 @@ fn decode_reply(bytes: &[u8]) -> Result<(u64, DecodedReply), Malformed> {
 fn encode_reply((id, reply): (u64, DecodedReply)) -> Vec<u8> {
     let reply = Some(match reply {
         DecodedReply::Ack(it) => codec::ack_reply(Ok(it), 0),
-        DecodedReply::Read(it) => codec::read_reply(Ok(it), 0),
+        DecodedReply::Read(it) => codec::read_reply(Ok(it), 0, false),
         DecodedReply::Tail(it) => Reply::Tail(codec::position(it)),
         DecodedReply::Moved(it) => Reply::Moved(codec::moved(it)),
         DecodedReply::Refusal(it @ Refusal::NotHere { applied }) => codec::refusal_reply(it, applied),
