@@ -44,7 +44,7 @@ pub struct Stores {
 
 impl Stores {
     /// Over the standard store, which is open already, and the Express zones, which nobody looks at before
-    /// [`ExpressZones::start`]. There are `disks` in a cluster.
+    /// [`ExpressZones::watch`]. There are `disks` in a cluster.
     pub fn new(
         standard: Option<Zone>,
         disks: Option<Disks>,

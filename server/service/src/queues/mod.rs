@@ -1,7 +1,7 @@
 //! Queues: workers claim streams, and acknowledge their records in order.
 //!
 //! Positions and leases are in the metadata, so any node serves any request. All changes go through the node's
-//! [`Dispatcher`]. [`Watches`](crate::watches::Watches) creates queues.
+//! [`Dispatcher`]. [`Watches`] creates queues.
 //!
 //! An acknowledgement or a failure is never refused for a rate.
 
