@@ -333,7 +333,8 @@ impl HeartbeatTask {
         // A channel stamps its segments with the cluster time.
         if !self.lifecycle.is_draining() && self.clock.earlier_ms().is_some() {
             let assigned = granted.wanted.into_iter().map(ChannelId);
-            self.registration.assign(assigned.collect());
+            self.registration
+                .assign_at(assigned.collect(), granted.applied_index);
         }
     }
 }

@@ -6,6 +6,7 @@ use millrace_api::error::ErrorCode;
 use millrace_metadata::command::DeleteStream;
 use millrace_metadata::query::ChannelRecord;
 use millrace_server_base::error::ServiceError;
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Cut, Fault, Rule};
 use tokio::time::{Instant, sleep};
 
@@ -88,6 +89,34 @@ async fn a_node_whose_replica_stands_still_gives_up_its_channels_even_if_it_led(
         cell.wire.heal();
         cell.stop_all().await;
     }
+}
+
+/// Nobody can have noticed the stall, because the metadata have not changed since.
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_replica_has_just_stalled_keeps_its_channels_and_gets_no_more() {
+    let cell = Cell::start_with(|settings| Settings {
+        channels: Some(2),
+        ..settings
+    })
+    .await;
+    let leader = cell.leader().await;
+    let (stalled, drained) = ((leader + 1) % 3, (leader + 2) % 3);
+    let epochs = |node| cell.running(node).channels.owned_epochs();
+    let (before, began) = (epochs(stalled), Instant::now());
+    cell.leave_behind(stalled);
+    cell.node(drained).lifecycle().set_cordoned(true);
+    eventually("the leader serves the drained node's channels", async || {
+        epochs(leader).len() >= 4
+    })
+    .await;
+    assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
+    let taken = epochs(leader);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!((epochs(stalled), epochs(leader)), (before, taken));
+
+    cell.wire.heal();
+    eventually("it gets its share", async || epochs(stalled).len() == 3).await;
+    cell.stop_all().await;
 }
 
 #[tokio::test(start_paused = true)]
