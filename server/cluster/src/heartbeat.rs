@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::conditions::told;
 use crate::handicaps::{ReplicaWatch, votes};
 use crate::leader::{Control, limited};
+use crate::offers::Offers;
 use crate::ownership::Registration;
 use crate::{disks, give_way, uptime};
 
@@ -70,15 +71,17 @@ impl HeartbeatTask {
     /// are its own. It falls silent, so that the leader frees all of them.
     pub async fn run(self, stop: CancellationToken) -> Result<(), Over> {
         let probes = self.control.probes();
+        let offers = Offers::new(&self.meta, &self.registration);
         tokio::select! {
             biased;
-            ended = self.beat(stop) => ended,
+            ended = self.beat(&offers, stop) => ended,
+            never = offers.run() => match never {},
             never = probes.run(&self.meta, &self.peers) => match never {},
             never = give_way::while_serving(&self.meta, &self.peers, &self.control) => match never {},
         }
     }
 
-    async fn beat(&self, stop: CancellationToken) -> Result<(), Over> {
+    async fn beat(&self, offers: &Offers<'_>, stop: CancellationToken) -> Result<(), Over> {
         let probes = self.control.probes();
         let mut is_unprobed =
             probes.is_unprobed(&self.meta) && timeout(PROBE_WAIT, probes.probed()).await.is_err();
@@ -128,7 +131,7 @@ impl HeartbeatTask {
                 // Without them, the report shows a backlog.
                 self.ttls.overdue_renewals().unwrap_or_default()
             };
-            let request = self.request(&mut rates, is_unprobed, &replica, &renewals);
+            let request = self.request(&mut rates, is_unprobed, &replica, offers, &renewals);
             let tells = draining;
             let answer = tokio::select! {
                 answer = self.ask(whom, request, every * 2) => answer,
@@ -143,7 +146,7 @@ impl HeartbeatTask {
                     if granted.renewed {
                         self.ttls.renewed_by_leader(&renewals);
                     }
-                    self.act_upon(granted);
+                    self.act_upon(granted, offers);
                     if self.clock.earlier_ms().is_none() {
                         beats.reset_after(every.min(CLOCK_RETRY));
                     }
@@ -239,6 +242,7 @@ impl HeartbeatTask {
         rates: &mut Rates,
         unprobed: bool,
         replica: &ReplicaWatch,
+        offers: &Offers<'_>,
         renewals: &[RenewStream],
     ) -> pb::HeartbeatRequest {
         let report = self.ttls.report();
@@ -271,7 +275,7 @@ impl HeartbeatTask {
             avoid: self
                 .registration
                 .excluded()
-                .iter()
+                .union(&offers.declined())
                 .map(|channel| channel.0)
                 .collect(),
             draining: self.lifecycle.is_draining() || self.lifecycle.is_cordoned(),
@@ -295,7 +299,7 @@ impl HeartbeatTask {
         }
     }
 
-    fn act_upon(&self, granted: pb::Granted) {
+    fn act_upon(&self, granted: pb::Granted, offers: &Offers<'_>) {
         let periods = uptime::decode_periods(&granted);
         self.control.caches().hear(&granted);
         self.lifecycle.hear_tokens_required(granted.tokens_required);
@@ -333,8 +337,7 @@ impl HeartbeatTask {
         // A channel stamps its segments with the cluster time.
         if !self.lifecycle.is_draining() && self.clock.earlier_ms().is_some() {
             let assigned = granted.wanted.into_iter().map(ChannelId);
-            self.registration
-                .assign_at(assigned.collect(), granted.applied_index);
+            offers.hear(assigned.collect(), granted.applied_index);
         }
     }
 }

@@ -15,6 +15,7 @@ pub mod heartbeat;
 pub mod identity;
 pub mod leader;
 mod network;
+mod offers;
 pub mod ownership;
 pub mod registration;
 #[cfg(test)]

@@ -4,12 +4,10 @@
 //!   decides when the node asks for it.
 //! - A channel is given back after its task has stopped for good, with everything that it acknowledged durable.
 //! - A channel that cannot be written here is given up, so that another node may try.
-//! - A takeover begins when the replica is as new as the assignment: see `lagging`.
 //! - A channel that is closing is emptied and retired: see `closing`.
 
 mod closing;
 mod giving_up;
-mod lagging;
 mod registration;
 mod unwritable;
 
@@ -19,6 +17,7 @@ use std::time::Duration;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
 use millrace_metadata::command::{ReleaseChannels, ReleasedChannel};
+use millrace_metadata::query::ChannelRecord;
 use millrace_metadata::refused::Refused;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -165,7 +164,6 @@ impl Ownership {
         let mut beside = JoinSet::new();
         if self.parts.in_cluster {
             beside.spawn(unwritable::watch(self.parts.clone(), self.registration.clone()));
-            beside.spawn(lagging::watch(self.parts.meta.clone(), self.registration.clone()));
         }
         loop {
             self.reconcile();
@@ -214,9 +212,8 @@ impl Ownership {
                 let stop = CancellationToken::new();
                 self.running.insert(channel, stop.clone());
                 let (parts, owner) = (self.parts.clone(), self.registration.owner);
-                let assigned_at = self.registration.assigned_at();
                 self.tasks
-                    .spawn(async move { (channel, serve(parts, owner, channel, assigned_at, stop).await) });
+                    .spawn(async move { (channel, serve(parts, owner, channel, stop).await) });
             }
         }
     }
@@ -303,10 +300,12 @@ impl Ownership {
         let Ok(channels) = self.parts.meta.state().channels() else {
             return;
         };
+        let own = |record: &ChannelRecord| {
+            let owner = record.owner.map(|owner| (owner.node, owner.incarnation));
+            owner == Some((self.registration.owner.node, self.registration.owner.incarnation))
+        };
         let strays = channels.iter().filter(|record| {
-            self.registration.owns(record)
-                && !self.running.contains_key(&record.channel)
-                && !assigned.contains(&record.channel)
+            own(record) && !self.running.contains_key(&record.channel) && !assigned.contains(&record.channel)
         });
         let strays = strays.map(|record| released(record.channel, record.epoch, None));
         self.release(strays.collect()).await;
@@ -372,17 +371,11 @@ fn released(channel: ChannelId, epoch: Epoch, sealed_end: Option<ChunkSeq>) -> R
 }
 
 /// Takes the channel over and serves it until it is told to stop or cannot go on.
-async fn serve(
-    parts: Parts,
-    owner: Owner,
-    channel: ChannelId,
-    assigned_at: u64,
-    stop: CancellationToken,
-) -> Exit {
+async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: CancellationToken) -> Exit {
     let span = tracing::info_span!(target: WORK, parent: None, "takeover", millrace.channel = i64::from(channel.0),
         millrace.epoch = Empty, millrace.streams = Empty, millrace.bytes = Empty);
     let taken = tokio::select! {
-        taken = take_over(&parts, owner, channel, assigned_at).traced(span) => match taken {
+        taken = take_over(&parts, owner, channel).traced(span) => match taken {
             Ok(taken) => taken,
             Err(error) => return Exit::Failed(error),
         },
@@ -484,13 +477,7 @@ async fn serve(
 }
 
 /// Takes the channel over, from the start again when its zones change under way.
-async fn take_over(
-    parts: &Parts,
-    owner: Owner,
-    channel: ChannelId,
-    assigned_at: u64,
-) -> Result<TakenOver, RecoveryError> {
-    parts.meta.wait_applied(assigned_at).await?;
+async fn take_over(parts: &Parts, owner: Owner, channel: ChannelId) -> Result<TakenOver, RecoveryError> {
     // What an old copy of metadata says of a channel is not to be written down anywhere.
     parts.claims.renew(Duration::MAX).await?;
     if parts.wals.class(channel) == Err(NoWal::Unknown(channel)) {

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use millrace_api::id::{ChannelId, Incarnation, NodeId};
-use millrace_metadata::query::ChannelRecord;
 use millrace_server_channel::recovery::Owner;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -21,8 +19,6 @@ pub struct Registration {
 #[derive(Default)]
 struct Shared {
     assigned: watch::Sender<BTreeSet<ChannelId>>,
-    assigned_at: AtomicU64,
-    declined: Mutex<BTreeSet<ChannelId>>,
     excluded: Mutex<BTreeSet<ChannelId>>,
     unwritable: Mutex<BTreeSet<ChannelId>>,
     departure_known: CancellationToken,
@@ -37,11 +33,6 @@ impl Registration {
         }
     }
 
-    pub(super) fn owns(&self, record: &ChannelRecord) -> bool {
-        let owner = record.owner.map(|owner| (owner.node, owner.incarnation));
-        owner == Some((self.owner.node, self.owner.incarnation))
-    }
-
     /// The channels that the node is to own are these from now on.
     pub fn assign(&self, channels: BTreeSet<ChannelId>) {
         let assigned = &self.shared.assigned;
@@ -51,17 +42,6 @@ impl Registration {
                 true
             }
         });
-    }
-
-    /// Like [`assign`](Self::assign), from a leader that had applied the log up to `index`.
-    pub fn assign_at(&self, channels: BTreeSet<ChannelId>, index: u64) {
-        self.shared.assigned_at.store(index, Ordering::Release);
-        self.assign(channels);
-    }
-
-    /// The log index that the replica must reach before a takeover.
-    pub fn assigned_at(&self) -> u64 {
-        self.shared.assigned_at.load(Ordering::Acquire)
     }
 
     /// The node is to own these channels too.
@@ -84,14 +64,8 @@ impl Registration {
         *self.shared.unwritable.lock() = channels;
     }
 
-    /// The same for as long as this node's replica lags.
-    pub fn decline(&self, channels: BTreeSet<ChannelId>) {
-        *self.shared.declined.lock() = channels;
-    }
-
     pub fn excluded(&self) -> BTreeSet<ChannelId> {
-        let unwritable = &*self.shared.excluded.lock() | &*self.shared.unwritable.lock();
-        &unwritable | &*self.shared.declined.lock()
+        &*self.shared.excluded.lock() | &*self.shared.unwritable.lock()
     }
 
     /// A leader knows that the node is about to stop.
