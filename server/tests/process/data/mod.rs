@@ -493,7 +493,11 @@ async fn a_follower_continues_after_a_restore_only_if_it_has_read_no_lost_record
     for follower in [&mut ahead, &mut by_prefix] {
         follower.signal(Signal::CONT).unwrap();
         assert_eq!(follower.exit().await.unwrap().code(), Some(1));
-        assert!(follower.output().contains("restored"), "{}", follower.output());
+        assert!(
+            follower.output().contains("has lost records"),
+            "{}",
+            follower.output()
+        );
     }
     assert!(intact.exit().await.unwrap().success(), "{}", intact.output());
     assert_eq!(shell.ok("cat ahead intact | xargs").await, "kept lost kept 1 2\n");
