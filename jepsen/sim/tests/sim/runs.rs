@@ -71,8 +71,8 @@ fn a_few_seeds_find_nothing_wrong() {
     );
 }
 
-/// These seeds draw a handover, the series `scaling`, and the series `speculation`. Backups and lifetimes
-/// would only take time.
+/// These seeds draw a handover, a reopening, the series `scaling`, and the series `speculation`. Backups and
+/// lifetimes would only take time.
 #[test]
 #[ignore = "takes minutes"]
 fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
@@ -92,7 +92,7 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
         assert!(run.status.success(), "{}", printed(&run));
         printed(&run)
     };
-    let printed = ["8", "31", "69"].map(run).concat();
+    let printed = ["8", "18", "31", "69"].map(run).concat();
     for what in [
         "speculative moves",
         "withdrawn offers",
