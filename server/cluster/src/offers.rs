@@ -38,7 +38,7 @@ struct Lag {
 }
 
 impl Lag {
-    /// It doubles, so that a slow replica does not make a channel go back and forth.
+    /// It doubles, so that a slow replica makes a channel go back and forth less and less often.
     fn back_off(&mut self, now: Instant) {
         let recent = self.backoff.filter(|(_, end)| now < *end + BACKOFF_MAX);
         let length = recent.map_or(BACKOFF_FIRST, |(last, _)| (2 * last).min(BACKOFF_MAX));
