@@ -34,6 +34,8 @@ const KEPT_PART: usize = 4;
 const PLACES: usize = 4;
 /// Streams that are remembered because they had nothing to pack.
 const PASSED_MAX: usize = 100_000;
+/// Rounds after which such a stream is read again if it has changed at all. Compaction can make it worth a manifest.
+const PASSED_ROUNDS: u64 = 10;
 
 /// The packing on this node, for the streams of its share.
 pub struct Packing {
@@ -47,8 +49,9 @@ pub struct Packing {
     /// The last number of a manifest in each channel, and the number of attempts under it. The names of a failed
     /// attempt are never used again.
     begun: HashMap<(ChannelId, Epoch), (FlushSeq, u32)>,
-    /// Streams that had nothing to pack, and their number of rows then.
-    passed: HashMap<StreamId, u64>,
+    /// Streams that had nothing to pack, with their number of rows and the number of the round.
+    passed: HashMap<StreamId, (u64, u64)>,
+    round: u64,
     long: LongStreams,
 }
 
@@ -61,6 +64,7 @@ impl BackgroundTask for Packing {
     }
 
     async fn run(&mut self, round: &Round) -> RoundResult {
+        self.round += 1;
         let share = Crew::read(&self.chains.meta.state())?.share(Task::Manifests, self.node);
         for id in self.long.pending(share.as_slice()).await? {
             let stream = self.chains.meta.state().stream_by_id(id)?;
@@ -68,6 +72,10 @@ impl BackgroundTask for Packing {
                 self.long.done(id);
                 continue;
             };
+            tokio::task::coop::consume_budget().await;
+            if self.was_just_passed(&stream) {
+                continue;
+            }
             match self.look_at(&stream).await {
                 Ok(true) => self.long.done(id),
                 Ok(false) => round.postpone(1),
@@ -79,7 +87,6 @@ impl BackgroundTask for Packing {
                     round.fail(1, format_args!("stream {id}: {error}"));
                 }
             }
-            tokio::task::coop::consume_budget().await;
         }
         Ok(())
     }
@@ -96,6 +103,7 @@ impl Packing {
             interval,
             begun: HashMap::new(),
             passed: HashMap::new(),
+            round: 0,
         }
     }
 
@@ -104,15 +112,18 @@ impl Packing {
         self.rows / KEPT_PART
     }
 
+    /// Whether the stream had nothing to pack a few rounds ago, and has hardly grown since.
+    fn was_just_passed(&self, stream: &StreamRecord) -> bool {
+        self.passed.get(&stream.id).is_some_and(|(rows, round)| {
+            let has_grown = stream.segments.is_none_or(|now| now >= rows + self.kept() as u64);
+            !has_grown && self.round < round + PASSED_ROUNDS
+        })
+    }
+
     /// Returns whether nothing is left to do until the stream changes.
     async fn look_at(&mut self, stream: &StreamRecord) -> Result<bool, ChainError> {
         let enough = (self.rows + self.kept()) as u64;
-        let rows = stream.segments.unwrap_or(u64::MAX);
-        let again = self
-            .passed
-            .get(&stream.id)
-            .map_or(0, |before| before + self.kept() as u64);
-        if stream.deletion.is_some() || rows < enough.max(again) {
+        if stream.deletion.is_some() || stream.segments.is_some_and(|rows| rows < enough) {
             return Ok(true);
         }
         let mut is_erasing = false;
@@ -131,7 +142,7 @@ impl Packing {
             segments: Some(rows), ..
         }) = state.stream_by_id(stream.id)?
         {
-            self.passed.insert(stream.id, rows);
+            self.passed.insert(stream.id, (rows, self.round));
         }
         Ok(true)
     }
@@ -236,6 +247,24 @@ mod tests {
         let packing = Packing::new(NODE, channels, fixture.chains(), 2, Duration::ZERO);
         let stream = meta.state().stream_by_id(STREAM).unwrap().unwrap();
         assert_eq!(packing.unpacked(&stream).unwrap(), [(6, 2)]);
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_had_nothing_to_pack_is_read_again_without_growing() {
+        let fixture = Fixture::new().await;
+        for slot in 1..=5 {
+            fixture.flush(1, slot).await;
+        }
+        let channels = Channels::new(NODE, fixture.cell.meta.clone(), None);
+        let mut packing = Packing::new(NODE, channels, fixture.chains(), 4, Duration::ZERO);
+        // It had more rows before a compaction.
+        packing.passed.insert(STREAM, (8, 0));
+        for number in 1..=PASSED_ROUNDS {
+            let round = Round::default();
+            packing.run(&round).await.unwrap();
+            // Without a channel, a stream that was read stays in the backlog.
+            assert_eq!(round.finish(), (u64::from(number == PASSED_ROUNDS), None));
+        }
     }
 
     #[tokio::test]
