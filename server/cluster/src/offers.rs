@@ -83,6 +83,12 @@ impl<'a> Offers<'a> {
         &channels - &self.accepted()
     }
 
+    /// Whether the node declines channels although its replica has caught up.
+    pub fn is_backing_off(&self) -> bool {
+        let lag = self.lag.lock();
+        !lag.is_waiting && lag.declines(Instant::now())
+    }
+
     /// Accepts channels once the replica has caught up. Poll it in the task that calls [`hear`](Self::hear).
     pub async fn run(&self) -> Infallible {
         let mut latest = self.latest.subscribe();

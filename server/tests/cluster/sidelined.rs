@@ -91,9 +91,9 @@ async fn a_node_whose_replica_stands_still_gives_up_its_channels_even_if_it_led(
     }
 }
 
-/// Nobody can have noticed the stall, because the metadata have not changed since.
-#[tokio::test(start_paused = true)]
-async fn a_node_whose_replica_has_just_stalled_keeps_its_channels_and_gets_no_more() {
+/// Drains one follower while the replica of the other has just stalled. Nobody can have noticed the stall, because the
+/// metadata have not changed since. Returns the leader and the stalled node.
+async fn with_a_declined_channel() -> (Cell, usize, usize) {
     let cell = Cell::start_with(|settings| Settings {
         channels: Some(2),
         ..settings
@@ -110,13 +110,39 @@ async fn a_node_whose_replica_has_just_stalled_keeps_its_channels_and_gets_no_mo
     })
     .await;
     assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
-    let taken = epochs(leader);
+    assert_eq!(epochs(stalled), before);
+    (cell, leader, stalled)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_replica_has_just_stalled_keeps_its_channels_and_gets_no_more() {
+    let (cell, leader, stalled) = with_a_declined_channel().await;
+    let epochs = |node| cell.running(node).channels.owned_epochs();
+    let before = (epochs(stalled), epochs(leader));
     sleep(Duration::from_secs(3)).await;
     // A replica that is only slow also catches up now and then.
     cell.wire.heal();
     sleep(Duration::from_secs(8)).await;
-    assert_eq!((epochs(stalled), epochs(leader)), (before, taken));
+    assert_eq!((epochs(stalled), epochs(leader)), before);
     eventually("it gets its share", async || epochs(stalled).len() == 3).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_backs_off_takes_the_channels_of_an_unreachable_one() {
+    let (cell, leader, stalled) = with_a_declined_channel().await;
+    // The port must be down for ten seconds, which is also the length of the backoff.
+    cell.cut_forward_port(leader);
+    sleep(Duration::from_secs(6)).await;
+    cell.wire.heal();
+    cell.cut_forward_port(leader);
+    let began = Instant::now();
+    eventually("it serves every channel", async || {
+        cell.running(stalled).channels.owned_epochs().len() == 6
+    })
+    .await;
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    cell.wire.heal();
     cell.stop_all().await;
 }
 

@@ -19,6 +19,8 @@ pub struct Candidate {
     pub zone: String,
     /// Its exclusions: channels that it could not write lately.
     pub avoid: BTreeSet<ChannelId>,
+    /// It could write them, and avoids them because its replica lagged earlier.
+    pub only_backs_off: bool,
     /// It owns a channel that it does not serve yet. Another node would have to begin again.
     pub is_taking_over: bool,
 }
@@ -156,6 +158,7 @@ mod tests {
             node: NodeId(node),
             zone: zone.into(),
             avoid: BTreeSet::new(),
+            only_backs_off: false,
             is_taking_over: false,
         }
     }

@@ -112,6 +112,7 @@ mod tests {
             node: NodeId(node),
             zone: String::new(),
             avoid: Default::default(),
+            only_backs_off: false,
             is_taking_over: false,
         }
     }
