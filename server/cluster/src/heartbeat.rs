@@ -268,13 +268,12 @@ impl HeartbeatTask {
                 streams: streams.collect(),
             }
         });
-        let excluded = self.registration.excluded();
         pb::HeartbeatRequest {
             node: self.registration.owner.node.0,
             incarnation: self.registration.owner.incarnation.to_bytes().to_vec().into(),
             channels: loads.collect(),
-            avoid: excluded.union(&offers.declined()).map(|it| it.0).collect(),
-            only_backs_off: excluded.is_empty() && offers.is_backing_off(),
+            avoid: self.registration.excluded().iter().map(|it| it.0).collect(),
+            lagging: offers.declines(),
             draining: self.lifecycle.is_draining() || self.lifecycle.is_cordoned(),
             now_ms: self.env.now_ms(),
             conditions: told(&self.lifecycle.conditions()),

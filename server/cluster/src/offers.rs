@@ -70,23 +70,9 @@ impl<'a> Offers<'a> {
         self.latest.send_replace((channels, index));
     }
 
-    /// The channels that the leader should assign to other nodes.
-    pub fn declined(&self) -> BTreeSet<ChannelId> {
-        if !self.lag.lock().declines(Instant::now()) {
-            return BTreeSet::new();
-        }
-        // All of them, or the leader would move another one here to balance the load.
-        let mut channels = self.latest.borrow().0.clone();
-        // An error: the metadata cannot be read, which ends the node.
-        let known = self.meta.state().channels().unwrap_or_default();
-        channels.extend(known.iter().map(|it| it.channel));
-        &channels - &self.accepted()
-    }
-
-    /// Whether the node declines channels although its replica has caught up.
-    pub fn is_backing_off(&self) -> bool {
-        let lag = self.lag.lock();
-        !lag.is_waiting && lag.declines(Instant::now())
+    /// Whether the leader should prefer other nodes for new channels.
+    pub fn declines(&self) -> bool {
+        self.lag.lock().declines(Instant::now())
     }
 
     /// Accepts channels once the replica has caught up. Poll it in the task that calls [`hear`](Self::hear).

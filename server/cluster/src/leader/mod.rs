@@ -114,7 +114,7 @@ struct Report {
     loads: Vec<pb::ChannelLoad>,
     /// Channels that the node is excluded from for a while, because it could not write them.
     avoid: BTreeSet<ChannelId>,
-    only_backs_off: bool,
+    is_lagging: bool,
     draining: bool,
     /// Those that the node knows by itself.
     states: Vec<NodeState>,
@@ -156,7 +156,7 @@ impl Report {
             at,
             loads: request.channels.clone(),
             avoid: request.avoid.iter().copied().map(ChannelId).collect(),
-            only_backs_off: request.only_backs_off,
+            is_lagging: request.lagging,
             draining: request.draining,
             now_ms: request.now_ms,
             conditions: request.conditions.clone(),
@@ -176,9 +176,7 @@ impl Report {
 
     /// Whether both reports lead to the same assignment.
     fn places_as(&self, other: &Self) -> bool {
-        self.states == other.states
-            && self.avoid == other.avoid
-            && self.only_backs_off == other.only_backs_off
+        self.states == other.states && self.avoid == other.avoid && self.is_lagging == other.is_lagging
     }
 
     /// The present time on the node's wall clock.
@@ -468,7 +466,7 @@ impl Control {
                     node: node.node,
                     zone: node.zone.clone(),
                     avoid: report.avoid.clone(),
-                    only_backs_off: report.only_backs_off,
+                    is_lagging: report.is_lagging,
                     is_taking_over: channels
                         .iter()
                         .any(|it| it.is_unserved() && it.owner.is_some_and(|owner| owner.node == node.node)),

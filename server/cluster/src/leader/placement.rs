@@ -6,6 +6,7 @@
 //! - A node that could not write a channel is excluded from it for a while. Perhaps it does not reach the store, so it
 //!   gets other channels only if no other node can have them. It gives back an excluded one that a node without
 //!   exclusions has room for.
+//! - A node whose replica lags gets channels after all others that can write, and before those that cannot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +20,8 @@ pub struct Candidate {
     pub zone: String,
     /// Its exclusions: channels that it could not write lately.
     pub avoid: BTreeSet<ChannelId>,
-    /// It could write them, and avoids them because its replica lagged earlier.
-    pub only_backs_off: bool,
+    /// Its replica is late for a new channel, or was recently.
+    pub is_lagging: bool,
     /// It owns a channel that it does not serve yet. Another node would have to begin again.
     pub is_taking_over: bool,
 }
@@ -28,6 +29,10 @@ pub struct Candidate {
 impl Candidate {
     fn is_troubled(&self) -> bool {
         !self.avoid.is_empty()
+    }
+
+    pub fn is_preferred(&self) -> bool {
+        !self.is_troubled() && !self.is_lagging
     }
 }
 
@@ -94,10 +99,12 @@ fn relieve(candidates: &[Candidate], placement: &mut Placement, share_max: usize
     }
 }
 
+/// Whether a promise still holds. Lagging nodes keep theirs among each other, or none of them might ever catch up with one.
 fn may_have(candidates: &[Candidate], node: NodeId, channel: ChannelId) -> bool {
+    let is_outdone = |it: &Candidate| it.is_lagging && candidates.iter().any(Candidate::is_preferred);
     candidates
         .iter()
-        .any(|candidate| candidate.node == node && !candidate.avoid.contains(&channel))
+        .any(|it| it.node == node && !it.avoid.contains(&channel) && !is_outdone(it))
 }
 
 /// The node for a free channel. Excluded nodes come last.
@@ -122,6 +129,7 @@ fn emptiest(
             (
                 candidate.avoid.contains(&channel),
                 candidate.is_troubled(),
+                candidate.is_lagging,
                 count(&candidate.node),
                 in_zone(&candidate.zone),
                 candidate.node,
@@ -132,7 +140,7 @@ fn emptiest(
 
 /// Takes one channel away from the fullest node if it has at least two more than another that can have it.
 fn even_out(candidates: &[Candidate], placement: &mut Placement) {
-    let sound = candidates.iter().filter(|candidate| !candidate.is_troubled());
+    let sound = candidates.iter().filter(|candidate| candidate.is_preferred());
     let counts = sound.filter_map(|candidate| placement.get(&candidate.node).map(BTreeSet::len));
     let Some(fewest) = counts.min() else { return };
     let is_taking_over = |node: &NodeId| candidates.iter().any(|it| it.node == *node && it.is_taking_over);
@@ -158,7 +166,7 @@ mod tests {
             node: NodeId(node),
             zone: zone.into(),
             avoid: BTreeSet::new(),
-            only_backs_off: false,
+            is_lagging: false,
             is_taking_over: false,
         }
     }
@@ -277,6 +285,27 @@ mod tests {
             let wanted = before.values().map(BTreeSet::len).sum::<usize>();
             assert_eq!(wanted, 6, "every channel is wanted by somebody: {before:?}");
             assert_eq!(owned(&before, 2), [2]);
+        }
+    }
+
+    #[test]
+    fn a_lagging_node_comes_after_those_that_can_write_and_before_those_that_cannot() {
+        // Node 1 lags. Whether node 2 does, the channel that it avoids, and who was promised and gets the free channel.
+        for (is_lagging, avoid, promised, chosen) in [
+            (false, None, 1, 2),
+            (true, None, 1, 1),
+            (true, None, 2, 2),
+            (false, Some(1), 2, 1),
+            (false, Some(9), 0, 1),
+        ] {
+            // In each case, the number of channels would decide otherwise.
+            let channels = [(ChannelId(1), None), (ChannelId(2), Some(NodeId(chosen)))];
+            let mut nodes = [candidate(1, ""), candidate(2, "")];
+            (nodes[0].is_lagging, nodes[1].is_lagging) = (true, is_lagging);
+            nodes[1].avoid.extend(avoid.map(ChannelId));
+            let before = Placement::from([(NodeId(promised), BTreeSet::from([ChannelId(1)]))]);
+            let placement = place(&nodes, &channels, &before, usize::MAX);
+            assert_eq!(owned(&placement, chosen), [1, 2], "{nodes:?}");
         }
     }
 

@@ -121,8 +121,7 @@ impl Sidelines {
         let is_better = |other: &Candidate, node: NodeId, than: Handicap| {
             let waits_for = self.waits_for(other.node, now);
             let may_fail_alike = than == Handicap::FlushFailing && waits_for == Some(than);
-            let can_write = other.avoid.is_empty() || other.only_backs_off;
-            can_write && rank(node).gives_way_to(rank(other.node)) && !may_fail_alike
+            other.avoid.is_empty() && rank(node).gives_way_to(rank(other.node)) && !may_fail_alike
         };
         let mut outdone = self.present.clone();
         outdone.retain(|node, handicap| candidates.iter().any(|other| is_better(other, *node, *handicap)));
@@ -237,7 +236,7 @@ mod tests {
                     node: NodeId(node),
                     zone: String::new(),
                     avoid: BTreeSet::new(),
-                    only_backs_off: false,
+                    is_lagging: false,
                     is_taking_over: false,
                 };
                 let (mut candidates, channels) = ([1, 2, 3].map(candidate).into(), [(ChannelId(1), owner)]);

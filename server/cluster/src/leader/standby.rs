@@ -36,7 +36,7 @@ pub(super) fn is_standby(node: &NodeRecord) -> bool {
     node.duties.is_some_and(|duties| duties.channels == 0)
 }
 
-/// Takes the standbys out of the candidates for one class, if another has had no trouble writing. Returns the channels
+/// Takes the standbys out of the candidates for one class, if another neither lags nor has had trouble writing. Returns the channels
 /// that those keep for now.
 pub(super) fn set_aside(
     candidates: &mut Vec<Candidate>,
@@ -47,7 +47,7 @@ pub(super) fn set_aside(
     let stands_by = |node: NodeId| nodes.iter().any(|it| it.node == node && is_standby(it));
     let sound = candidates
         .iter()
-        .filter(|it| !stands_by(it.node) && it.avoid.is_empty());
+        .filter(|it| !stands_by(it.node) && it.is_preferred());
     let sound: Vec<NodeId> = sound.map(|it| it.node).collect();
     let mut kept = Placement::new();
     if sound.is_empty() {
@@ -112,7 +112,7 @@ mod tests {
             node: NodeId(node),
             zone: String::new(),
             avoid: Default::default(),
-            only_backs_off: false,
+            is_lagging: false,
             is_taking_over: false,
         }
     }
@@ -145,6 +145,9 @@ mod tests {
         let mut troubled = candidate(WORKER);
         troubled.avoid.insert(ChannelId(1));
         assert_eq!(decide(vec![candidate(1), troubled], &[]).0, [1, WORKER]);
+        let mut lagging = candidate(WORKER);
+        lagging.is_lagging = true;
+        assert_eq!(decide(vec![candidate(1), lagging], &[]).0, [1, WORKER]);
     }
 
     #[test]
