@@ -466,6 +466,7 @@ impl Control {
                     node: node.node,
                     zone: node.zone.clone(),
                     avoid: report.avoid.clone(),
+                    could_serve: BTreeSet::new(),
                     is_lagging: report.is_lagging,
                     is_taking_over: channels
                         .iter()

@@ -20,6 +20,8 @@ pub struct Candidate {
     pub zone: String,
     /// Its exclusions: channels that it could not write lately.
     pub avoid: BTreeSet<ChannelId>,
+    /// Those of them that it could serve. It avoids them only because it is a second choice.
+    pub could_serve: BTreeSet<ChannelId>,
     /// Its replica is late for a new channel, or was recently.
     pub is_lagging: bool,
     /// It owns a channel that it does not serve yet. Another node would have to begin again.
@@ -128,6 +130,7 @@ fn emptiest(
         .min_by_key(|candidate| {
             (
                 candidate.avoid.contains(&channel),
+                !candidate.could_serve.contains(&channel),
                 candidate.is_troubled(),
                 candidate.is_lagging,
                 count(&candidate.node),
@@ -166,6 +169,7 @@ mod tests {
             node: NodeId(node),
             zone: zone.into(),
             avoid: BTreeSet::new(),
+            could_serve: BTreeSet::new(),
             is_lagging: false,
             is_taking_over: false,
         }

@@ -134,8 +134,11 @@ impl Sidelines {
             }
         }
         for it in candidates {
-            if self.fitness(it.node, now).channels < Rank::Fit {
-                it.avoid.extend(channels.iter().map(|(channel, _)| *channel));
+            let rank = self.fitness(it.node, now).channels;
+            for (channel, _) in channels {
+                if rank < Rank::Fit && it.avoid.insert(*channel) && rank == Rank::SecondChoice {
+                    it.could_serve.insert(*channel);
+                }
             }
         }
     }
@@ -201,6 +204,17 @@ mod tests {
 
     const FINE: Handicap = Handicap::None;
 
+    fn candidate(node: u64) -> Candidate {
+        Candidate {
+            node: NodeId(node),
+            zone: String::new(),
+            avoid: BTreeSet::new(),
+            could_serve: BTreeSet::new(),
+            is_lagging: false,
+            is_taking_over: false,
+        }
+    }
+
     /// Three voters and one channel, which node 1 has at first.
     struct Cell {
         sidelines: Sidelines,
@@ -232,13 +246,6 @@ mod tests {
             });
             self.sidelines.hear(&all.collect::<Vec<_>>(), self.now);
             for owner in [Some(NodeId(self.owner)), None] {
-                let candidate = |node| Candidate {
-                    node: NodeId(node),
-                    zone: String::new(),
-                    avoid: BTreeSet::new(),
-                    is_lagging: false,
-                    is_taking_over: false,
-                };
                 let (mut candidates, channels) = ([1, 2, 3].map(candidate).into(), [(ChannelId(1), owner)]);
                 self.sidelines.apply(&mut candidates, &channels, self.now);
                 let placed = place(&candidates, &channels, &Placement::new(), usize::MAX);
@@ -269,6 +276,28 @@ mod tests {
         cell.states = [&[NodeState::CrashLoop], &[NodeState::CrashLoop], &[]];
         assert_eq!(cell.step([(FINE, &[]); 3]), 3);
         assert_eq!(cell.step([(FINE, &[3]), (FINE, &[3]), (FINE, &[])]), 1);
+    }
+
+    #[test]
+    fn every_node_that_can_serve_a_channel_comes_before_one_that_cannot_write_it() {
+        for states in [&[][..], &[NodeState::Recovering], &[NodeState::CrashLoop]] {
+            for (is_lagging, avoid) in [(false, None), (true, None), (true, Some(ChannelId(2)))] {
+                let mut cell = Cell::new();
+                cell.states = [states; 3];
+                cell.step([(FINE, &[]); 3]);
+                let mut nodes = vec![candidate(1), candidate(2)];
+                nodes[0].avoid.insert(ChannelId(1));
+                nodes[1].avoid.extend(avoid);
+                nodes[1].is_lagging = is_lagging;
+                let channels = [(ChannelId(1), None), (ChannelId(2), Some(NodeId(2)))];
+                cell.sidelines.apply(&mut nodes, &channels, cell.now);
+                let placed = place(&nodes, &channels, &Placement::new(), usize::MAX);
+                assert!(
+                    placed[&NodeId(2)].contains(&ChannelId(1)),
+                    "{states:?}: {nodes:?}"
+                );
+            }
+        }
     }
 
     #[test]

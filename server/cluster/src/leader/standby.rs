@@ -112,6 +112,7 @@ mod tests {
             node: NodeId(node),
             zone: String::new(),
             avoid: Default::default(),
+            could_serve: Default::default(),
             is_lagging: false,
             is_taking_over: false,
         }
