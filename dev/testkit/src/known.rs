@@ -16,7 +16,12 @@ use prost_reflect::{
 
 /// What the previous release is told all the same, though it does not know it: fields that it may ignore, as
 /// `MESSAGE.NUMBER`, and calls that it may refuse, as `/SERVICE/METHOD`.
-const HINTS: &[&str] = &[];
+const HINTS: &[&str] = &[
+    // `unprobed`, `crash_loop` and `lagging`. A leader that ignores them assigns channels as its release always did.
+    "millrace.peer.v1.HeartbeatRequest.82",
+    "millrace.peer.v1.HeartbeatRequest.83",
+    "millrace.peer.v1.HeartbeatRequest.84",
+];
 
 /// Fields of bytes that hold a message.
 const HOLDS: [(&str, &str); 4] = [

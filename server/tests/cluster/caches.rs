@@ -285,7 +285,7 @@ async fn a_cache_with_an_empty_or_a_foreign_bucket_is_not_used_and_is_reported()
                 .any(|it| it.why.contains(why))
         };
         eventually("the cache says what is wrong", says).await;
-        let is_told = async || cell.admin(&["status"]).await["reasons"].to_string().contains(why);
+        let is_told = async || cell.healthy().await["reasons"].to_string().contains(why);
         eventually("the status says what is wrong", is_told).await;
         assert!(!cache.lifecycle().is_ready());
         assert_eq!(cell.counted("millrace_cache_zone_caches").await, 0);
@@ -351,13 +351,13 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
     let downloads = "\nmillrace_chunk_cache_downloads_total ";
     assert!(shows(http, "/metrics", downloads).await);
     assert!(!shows(http, "/metrics", &format!("{downloads}0")).await);
-    let status = cell.admin(&["status"]).await;
+    let status = cell.healthy().await;
     assert_eq!(status["caches"][0]["address"], addr.to_string(), "{status}");
     assert_eq!(status["caches"][0]["in_use"], true, "{status}");
 
     let exit = cache.terminate().await.unwrap();
     assert!(exit.success(), "{exit}");
-    assert_eq!(cell.admin(&["status"]).await["caches"], Value::Array(Vec::new()));
+    assert_eq!(cell.healthy().await["caches"], Value::Array(Vec::new()));
     assert!(!dir.path().join("data").exists());
     cell.stop_all().await;
 }

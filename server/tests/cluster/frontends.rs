@@ -33,7 +33,7 @@ async fn frontends_come_and_go_and_nothing_is_left_of_them() {
         assert!(node.channels.owned().is_empty());
     }
     assert_eq!(cell.bodies(1, &name).await, ["through a frontend"; FRONTENDS]);
-    let status = cell.admin(&["status"]).await;
+    let status = cell.healthy().await;
     assert_eq!(status["healthy"], true, "{status}");
     let channels = cell.meta(0).state().channels().expect("channels");
     // One of each class for a member. The last may still have been missing when the frontends came.

@@ -281,7 +281,7 @@ async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change
         }
         sleep(Duration::from_millis(50)).await;
     }
-    let status = cell.admin(&["status"]).await;
+    let status = cell.healthy().await;
     assert_eq!(
         (&status["workers"], &status["workers_wanted"]),
         (&0.into(), &1.into())
